@@ -348,8 +348,8 @@ mod tests {
         let other_ca = create_ca(&Subject::default(), 10, &[]).unwrap();
         let error = sign(&other_ca.certificate, &key, &request).err().unwrap();
         assert!(error.to_string().contains("does not match the CA"), "{error}");
-        let child = sign(&authority.certificate, &key, &request).unwrap();
-        assert!(sign(&child.certificate, &child.key, &request).is_err(), "only a CA can sign");
+        let leaf = sign(&authority.certificate, &key, &request).unwrap();
+        assert!(sign(&leaf.certificate, &leaf.key, &request).is_err(), "only a CA can sign");
     }
 
     #[test]
@@ -374,8 +374,8 @@ mod tests {
             ip_addresses: vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
             days: 1,
         };
-        let child = parse_info(&sign(&authority.certificate, &authority.key, &request).unwrap().certificate).unwrap();
-        assert_eq!((child.issuer.as_str(), child.dns_names.len(), child.ip_addresses.len()), ("Ours", 1, 2));
+        let leaf = parse_info(&sign(&authority.certificate, &authority.key, &request).unwrap().certificate).unwrap();
+        assert_eq!((leaf.issuer.as_str(), leaf.dns_names.len(), leaf.ip_addresses.len()), ("Ours", 1, 2));
     }
 
     #[test]

@@ -52,8 +52,8 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     };
     let global = &cli.global;
     let use_color = !global.no_color && (global.force_color || std::io::stderr().is_terminal());
-    let result =
-        Context::new(&cli.global, cli.command.needs()).and_then(|context| runtime.block_on(cli.command.run(context)));
+    let result = Context::new(&cli.global, cli.command.agent_access())
+        .and_then(|context| runtime.block_on(cli.command.run(context)));
     if global.ui && result.is_ok() && !crate::hint::has_page() {
         eprintln!("-ui opened nothing: this output has no page in the web UI");
     }

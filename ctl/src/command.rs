@@ -140,7 +140,7 @@ pub enum Command {
 
 impl Command {
     /// Returns whether the command contacts an agent.
-    pub fn needs(&self) -> AgentAccess {
+    pub fn agent_access(&self) -> AgentAccess {
         match self {
             Self::Doctor(_) | Self::Fmt(_) | Self::Tls(_) | Self::Version(_) | Self::Completions(_) | Self::Man(_) => {
                 AgentAccess::Unused

@@ -115,7 +115,10 @@ impl GlobalFlags {
     fn tls(&self) -> TlsSettings {
         let to_path = |flag: &Option<String>| flag.as_ref().filter(|text| !text.is_empty()).map(PathBuf::from);
         TlsSettings {
-            ca_cert: to_path(&self.ca_cert), ca_path: to_path(&self.ca_path), client_cert: to_path(&self.client_cert), client_key: to_path(&self.client_key),
+            ca_cert: to_path(&self.ca_cert),
+            ca_path: to_path(&self.ca_path),
+            client_cert: to_path(&self.client_cert),
+            client_key: to_path(&self.client_key),
             server_name: self.tls_server_name.clone().filter(|name| !name.is_empty()),
             verification: if self.tls_skip_verify { Verification::Skipped } else { Verification::Full },
         }

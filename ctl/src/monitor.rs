@@ -34,7 +34,7 @@ pub struct MonitorResult {
 impl MonitorResult {
     /// Returns the exit code: 1 if the deployment did not succeed, and without a deployment 2 if placement failed.
     pub fn exit_code(self) -> u8 {
-        match self.deployment.map(|rollout| rollout.status) {
+        match self.deployment.map(|outcome| outcome.status) {
             Some(DeploymentStatus::Successful) => 0,
             Some(_) => 1,
             None if self.unplaced => 2,
@@ -82,8 +82,8 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
             return Ok(MonitorResult { unplaced, deployment: None });
         }
         print_heading(context, &format!("Monitoring deployment {:?}", length.format(&deployment_id)));
-        let status = follow_deployment(context, &deployment_id, length, "    ").await?;
-        return Ok(MonitorResult { unplaced, deployment: Some(status) });
+        let outcome = follow_deployment(context, &deployment_id, length, "    ").await?;
+        return Ok(MonitorResult { unplaced, deployment: Some(outcome) });
     }
 }
 
@@ -269,7 +269,7 @@ mod tests {
         let code = |unplaced, deployment: Option<DeploymentStatus>| {
             MonitorResult {
                 unplaced,
-                deployment: deployment.map(|status| DeploymentOutcome { status, find_rollback: None }),
+                deployment: deployment.map(|status| DeploymentOutcome { status, rollback_status: None }),
             }
             .exit_code()
         };

@@ -54,16 +54,12 @@ impl Output {
     }
 
     /// Like [`Self::render`], but first adds the omitted fields of an API object or a list of them.
-    pub fn render_with_omitted_fields(
-        &self,
-        value: &Value,
-        complete: FillOmittedFn,
-    ) -> Result<Option<String>, Failure> {
+    pub fn render_with_omitted_fields(&self, value: &Value, fill: FillOmittedFn) -> Result<Option<String>, Failure> {
         if !self.is_machine_readable() {
             return Ok(None);
         }
         let mut value = value.clone();
-        fill_omitted(&mut value, complete);
+        fill_omitted(&mut value, fill);
         self.render(&value)
     }
 
@@ -95,11 +91,11 @@ impl Output {
 }
 
 /// Adds the omitted fields to an object or list, and to the nested lists whose items omit fields.
-fn fill_omitted(value: &mut Value, complete: FillOmittedFn) {
+fn fill_omitted(value: &mut Value, fill: FillOmittedFn) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| fill_omitted(item, complete)),
+        Value::Array(items) => items.iter_mut().for_each(|item| fill_omitted(item, fill)),
         Value::Object(fields) => {
-            complete(fields);
+            fill(fields);
             for (name, field) in fields {
                 let inner: FillOmittedFn = match name.as_str() {
                     "Evaluations" if field.is_array() => Evaluation::complete,

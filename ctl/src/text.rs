@@ -58,8 +58,8 @@ pub fn local_zone() -> &'static TimeZone {
 /// Loads the time zone from `TZ` or `/etc/localtime`, and falls back to UTC.
 ///
 /// Only one file is read, because indexing the zone database would take longer than most commands.
-fn load_zone(variable: Option<&str>) -> TimeZone {
-    let name = match variable {
+fn load_zone(tz_variable: Option<&str>) -> TimeZone {
+    let name = match tz_variable {
         None => "/etc/localtime",
         Some(name) => name.trim_start_matches(':'),
     };

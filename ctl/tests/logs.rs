@@ -27,7 +27,7 @@ enum MockResponse {
 fn start_mock_agent(
     status: impl Fn() -> &'static str + Send + Sync + 'static,
     allocations: impl Fn(u64) -> &'static [&'static str] + Send + Sync + 'static,
-    files: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
+    other_response: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -37,7 +37,7 @@ fn start_mock_agent(
             return (0, MockResponse::Complete(job.to_string()));
         }
         if !target.starts_with("/v1/job/web/allocations") {
-            return (0, files(target));
+            return (0, other_response(target));
         }
         let index = query_parameter(target, "index").parse().unwrap_or(0);
         let stub = |status: &&str| {

@@ -123,8 +123,8 @@ fn capture_request(args: &[&str], credentials: &str, input: Stdio) -> (String, S
         while !request.ends_with("\r\n\r\n") {
             assert_ne!(reader.read_line(&mut request).unwrap(), 0, "{request}");
         }
-        let lines = request.to_lowercase();
-        let length = lines.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
+        let lowercase_head = request.to_lowercase();
+        let length = lowercase_head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
         reader.take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}").unwrap();
         request
@@ -173,12 +173,9 @@ fn operator_api_reads_stdin_only_when_it_is_the_request_body() {
         (&["operator", "api", "jobs"], open_pipe(""), ""),
         (&["operator", "api", "-X", "GET", "jobs"], open_pipe("x"), ""),
     ] {
-        let (request_line, error) = capture_request(args, "", input);
-        assert!(
-            request_line.starts_with("GET /v1/jobs HTTP/1.1") && request_line.ends_with("\r\n\r\n"),
-            "{request_line}"
-        );
-        assert_eq!(error, expected_stderr, "{args:?}");
+        let (get_request, stderr) = capture_request(args, "", input);
+        assert!(get_request.starts_with("GET /v1/jobs HTTP/1.1") && get_request.ends_with("\r\n\r\n"), "{get_request}");
+        assert_eq!(stderr, expected_stderr, "{args:?}");
     }
 }
 
@@ -392,8 +389,8 @@ fn without_a_leader_list_peers_suggests_stale() {
 
 #[test]
 fn basic_auth_credentials_are_sent_from_the_environment() {
-    let (request_line, _) = capture_request(&["operator", "api", "/v1/jobs"], "Aladdin:open sesame", Stdio::null());
-    assert!(request_line.contains("authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n"), "{request_line}");
+    let (request, _) = capture_request(&["operator", "api", "/v1/jobs"], "Aladdin:open sesame", Stdio::null());
+    assert!(request.contains("authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n"), "{request}");
 }
 
 #[test]

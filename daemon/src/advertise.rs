@@ -27,11 +27,11 @@ pub async fn rpc_address(config: &Config, directory: &Path) -> String {
         return name.clone();
     }
     let bind = config.rpc.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.rpc)));
-    let gossip = config.advertise_serf.parse::<SocketAddr>().ok().map(|address| address.ip());
+    let gossip_ip = config.advertise_serf.parse::<SocketAddr>().ok().map(|address| address.ip());
     let resolved = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
         Ok(Ok(resolved)) => {
-            let is_this_host = |address: &SocketAddr| Some(address.ip()) == gossip || is_local(address);
-            Ok(unambiguous_address(bind, gossip, &resolved.filter(is_this_host).collect::<Vec<_>>()))
+            let is_this_host = |address: &SocketAddr| Some(address.ip()) == gossip_ip || is_local(address);
+            Ok(unambiguous_address(bind, gossip_ip, &resolved.filter(is_this_host).collect::<Vec<_>>()))
         }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the DNS lookup timed out".to_owned()),
@@ -41,11 +41,11 @@ pub async fn rpc_address(config: &Config, directory: &Path) -> String {
 
 /// Picks the address that gossip advertises, or else the only one of its family. Returns `None` if that is ambiguous: a
 /// host often resolves its own name to 127.0.1.1, or to addresses on all its networks, including those of containers.
-fn unambiguous_address(bind: SocketAddr, gossip: Option<IpAddr>, candidates: &[SocketAddr]) -> Option<SocketAddr> {
+fn unambiguous_address(bind: SocketAddr, gossip_ip: Option<IpAddr>, candidates: &[SocketAddr]) -> Option<SocketAddr> {
     let usable = || candidates.iter().copied().filter(|address| !address.ip().is_loopback());
     let best = preferred_address(bind, usable())?;
     let is_only = usable().filter(|address| address.is_ipv6() == best.is_ipv6()).count() == 1;
-    usable().find(|address| Some(address.ip()) == gossip).or(is_only.then_some(best))
+    usable().find(|address| Some(address.ip()) == gossip_ip).or(is_only.then_some(best))
 }
 
 /// Whether the address is local. DNS or the saved file may still have a previous address.
@@ -119,20 +119,20 @@ mod tests {
     #[test]
     fn the_saved_address_is_used_during_a_dns_outage() {
         let directory = tempfile::tempdir().unwrap();
-        let saved = directory.path().join("advertised");
+        let saved_path = directory.path().join("advertised");
         let timed_out = || Err("the DNS lookup timed out".to_owned());
-        assert_eq!(resolved_or_saved("s1:4647", timed_out(), &saved), "s1:4647", "it was never resolved");
+        assert_eq!(resolved_or_saved("s1:4647", timed_out(), &saved_path), "s1:4647", "it was never resolved");
         let address = "127.0.0.1:4647".parse().unwrap();
-        assert_eq!(resolved_or_saved("s1:4647", Ok(Some(address)), &saved), "127.0.0.1:4647");
-        assert_eq!(resolved_or_saved("s1:4647", timed_out(), &saved), "127.0.0.1:4647");
+        assert_eq!(resolved_or_saved("s1:4647", Ok(Some(address)), &saved_path), "127.0.0.1:4647");
+        assert_eq!(resolved_or_saved("s1:4647", timed_out(), &saved_path), "127.0.0.1:4647");
         assert_eq!(
-            resolved_or_saved("s2:4647", timed_out(), &saved),
+            resolved_or_saved("s2:4647", timed_out(), &saved_path),
             "s2:4647",
             "the saved address belongs to another name"
         );
-        std::fs::write(&saved, "s1:4647 192.0.2.1:4647\n").unwrap();
+        std::fs::write(&saved_path, "s1:4647 192.0.2.1:4647\n").unwrap();
         assert_eq!(
-            resolved_or_saved("s1:4647", timed_out(), &saved),
+            resolved_or_saved("s1:4647", timed_out(), &saved_path),
             "s1:4647",
             "the saved address is no longer local"
         );

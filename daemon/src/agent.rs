@@ -209,7 +209,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
     }
     sd_notify::notify("READY=1");
 
-    let reload = Reloader {
+    let reloader = Reloader {
         options,
         initial_raw: raw,
         config: config.clone(),
@@ -217,7 +217,7 @@ async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resu
         security,
         client: client.as_ref().map(|role| role.client.clone()),
     };
-    let (code, is_graceful) = wait_for_stop(&reload, &mut signals, &runtime).await;
+    let (code, is_graceful) = wait_for_stop(&reloader, &mut signals, &runtime).await;
     sd_notify::notify("STOPPING=1");
     if let Some(role) = &client {
         role.client.begin_shutdown();
@@ -301,12 +301,12 @@ fn build_app(
         response_headers: config.response_headers.clone().into_iter().collect(),
     });
     let servers = client.and_then(|role| role.servers.clone());
-    let control = Arc::new(AgentControl {
+    let agent_handle = Arc::new(AgentControl {
         config: config.clone(),
         name,
         server: server.map(|role| role.server.clone()),
         servers: servers.clone(),
-        gossip_encrypted: server.is_some_and(|role| role.encrypted),
+        gossip_encrypted: server.is_some_and(|role| role.gossip_encrypted),
         client: client.map(|role| role.client.clone()),
         hosts,
         recorder,
@@ -329,7 +329,7 @@ fn build_app(
         runtime: runtime.clone(),
         log: log.clone(),
         info,
-        control,
+        agent_handle,
         authorizer: Arc::default(),
         cache: Arc::default(),
         forwarder,
@@ -339,8 +339,8 @@ fn build_app(
 
 /// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave the cluster
 /// gracefully.
-async fn wait_for_stop(reload: &Reloader, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
-    let config = &reload.config;
+async fn wait_for_stop(reloader: &Reloader, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
+    let config = &reloader.config;
     let interval = sd_notify::watchdog_interval();
     let mut watchdog = tokio::time::interval(interval.unwrap_or(Duration::from_secs(3600)));
     watchdog.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -360,7 +360,7 @@ async fn wait_for_stop(reload: &Reloader, signals: &mut Signals, runtime: &Runti
         let (signal_name, is_graceful) = match action {
             SignalAction::Reload => {
                 sd_notify::notify_reloading();
-                reload.run().await;
+                reloader.run().await;
                 sd_notify::notify("READY=1");
                 continue;
             }

@@ -117,8 +117,8 @@ pub fn gossip_tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
 /// The client's configuration.
 pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<ClientConfig> {
     let settings = &config.client;
-    let development = config.mode == Mode::Development;
-    let mut client = if development { ClientConfig::dev(&dirs.state) } else { ClientConfig::new(&dirs.state) };
+    let is_development = config.mode == Mode::Development;
+    let mut client = if is_development { ClientConfig::dev(&dirs.state) } else { ClientConfig::new(&dirs.state) };
     client.state_dir = dirs.state.clone();
     client.alloc_dir = dirs.allocations.clone();
     client.host_volumes_dir = dirs.host_volumes.clone();
@@ -142,7 +142,7 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
         ("nomad.service_discovery".to_owned(), "true".to_owned()),
     ]);
     client.network_interface = Some(settings.network_interface.clone()).filter(|name| !name.is_empty());
-    client.loopback = if development { Loopback::Use } else { Loopback::Avoid };
+    client.loopback = if is_development { Loopback::Use } else { Loopback::Avoid };
     client.network_speed = settings.network_speed;
     let if_positive = |amount: i64| u64::try_from(amount).ok().filter(|amount| *amount > 0);
     client.cpu_total_compute = if_positive(settings.cpu_total_compute);

@@ -12,7 +12,7 @@ use nomadd_text::error_chain;
 use crate::network::Security;
 use crate::{driver_config, integrations};
 
-const BLOCKS_STARTUP: &str = "the agent does not start until this is fixed";
+const STARTUP_BLOCKED_NOTE: &str = "the agent does not start until this is fixed";
 
 /// A warning for each Nomad plugin binary in `plugin_dir`.
 fn unloadable_plugin_warnings(config: &Config) -> Vec<String> {
@@ -71,12 +71,12 @@ pub fn check_without_starting(loaded: &Loaded) -> Result<Vec<String>, String> {
     for (block, endpoint) in endpoints {
         match HttpClient::new(&endpoint) {
             Ok(_) => {}
-            Err(error @ SetupError::File { .. }) => warnings.push(format!("{block}: {error}; {BLOCKS_STARTUP}")),
+            Err(error @ SetupError::File { .. }) => warnings.push(format!("{block}: {error}; {STARTUP_BLOCKED_NOTE}")),
             Err(error) => return Err(format!("{block}: {error}")),
         }
     }
     if let Err(error) = Security::new(config, &Runtime::real(1)) {
-        warnings.push(format!("{}; {BLOCKS_STARTUP}", error_chain(&*error)));
+        warnings.push(format!("{}; {STARTUP_BLOCKED_NOTE}", error_chain(&*error)));
     }
     Ok(warnings)
 }

@@ -142,9 +142,9 @@ impl Backend for ConsulBackend {
         recurse: bool,
         blocking: Option<BlockingQuery>,
     ) -> Result<KvListing, BackendError> {
-        let too_many =
+        let too_many_reads =
             |_| backend_error(429, format!("this agent already serves {MAX_KV_READS} reads of keys; try again later"));
-        let _permit = self.read_permits.try_acquire().map_err(too_many)?;
+        let _permit = self.read_permits.try_acquire().map_err(too_many_reads)?;
         let request = KvReadRequest { token: self.effective_token(token).await, key: key.into(), recurse };
         let (started, index) = (Instant::now(), blocking.map(|blocking| blocking.index));
         let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);

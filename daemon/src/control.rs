@@ -146,8 +146,8 @@ impl AgentHandle for AgentControl {
         self.start_time
     }
     fn members(&self) -> Vec<AgentMember> {
-        let gossip_members = self.server.as_ref().and_then(nomadd_server::members::list);
-        gossip_members.unwrap_or_else(|| vec![self.local_member()])
+        let member = self.server.as_ref().and_then(nomadd_server::members::list);
+        member.unwrap_or_else(|| vec![self.local_member()])
     }
     async fn hosts(&self) -> Vec<Host> {
         self.hosts.list().await
@@ -207,9 +207,9 @@ fn format_last_contact(since: Duration) -> String {
 
 /// The servers of a Raft configuration, in Nomad's format.
 fn members(configuration: &Configuration) -> String {
-    let format_member = |gossip_members: &Member| {
-        let suffrage = if gossip_members.voter { "Voter" } else { "Nonvoter" };
-        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", gossip_members.id, gossip_members.server.address)
+    let format_member = |member: &Member| {
+        let suffrage = if member.voter { "Voter" } else { "Nonvoter" };
+        format!("{{Suffrage:{suffrage} ID:{} Address:{}}}", member.id, member.server.address)
     };
     format!("[{}]", configuration.members.iter().map(format_member).collect::<Vec<_>>().join(" "))
 }

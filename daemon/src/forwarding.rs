@@ -54,7 +54,8 @@ impl Forwarder for ServerForwarder {
         }
         let full_name = format!("{name}.{}", config.region);
         let members = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
-        let found = members.into_iter()
+        let found = members
+            .into_iter()
             .find(|member| *member.name == *name || *member.name == *full_name || member.id.to_string() == name);
         found.map(|member| self.peer_at(member.rpc_address)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
     }
@@ -172,9 +173,9 @@ mod tests {
         let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::real(1));
         let member = nomadd_raft::Server { name: "s1.global".into(), address: "127.0.0.1:4647".into() };
         let path = directory.path().join("raft");
-        let mut log = nomadd_raft::Config::new(path, member, Durability::NoSync, runtime.clone());
-        log.bootstrap = Bootstrap::Wait;
-        let (raft, _) = Raft::open(log).await.unwrap();
+        let mut raft_config = nomadd_raft::Config::new(path, member, Durability::NoSync, runtime.clone());
+        raft_config.bootstrap = Bootstrap::Wait;
+        let (raft, _) = Raft::open(raft_config).await.unwrap();
         let config = nomadd_server::Config::new(directory.path().join("server"));
         let server = Server::start(config, raft.clone(), runtime).unwrap();
         assert_eq!(no_leader_error(&server), ForwardError::NoLeader);

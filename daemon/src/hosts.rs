@@ -222,8 +222,8 @@ impl Membership {
         let mut backoff = Backoff::new(MIN_JOIN_BACKOFF, MAX_JOIN_BACKOFF).with_jitter(&self.runtime.seeds, 0.25);
         loop {
             let current = seeds.borrow_and_update().clone();
-            let has_others = current.iter().any(|seed| *seed != self.pool.address());
-            let is_done = !has_others || self.pool.join(&current).await;
+            let has_other_seeds = current.iter().any(|seed| *seed != self.pool.address());
+            let is_done = !has_other_seeds || self.pool.join(&current).await;
             self.store.save(&self.pool, &current, &self.runtime).await;
             let delay = backoff.next_delay();
             if is_done {

@@ -184,7 +184,7 @@ async fn try_servers(
     servers: &ServerList,
     configured_addresses: &[String],
     port: u16,
-    saved: &[String],
+    saved_addresses: &[String],
 ) -> anyhow::Result<()> {
     let mut reachable = servers.watch_responding();
     if *reachable.borrow() {
@@ -192,7 +192,7 @@ async fn try_servers(
     }
     let resolved = resolve_addresses(configured_addresses, port).await;
     let mut candidates: Vec<String> = Vec::new();
-    for batch in [resolved.as_deref().unwrap_or_default(), saved] {
+    for batch in [resolved.as_deref().unwrap_or_default(), saved_addresses] {
         let new: Vec<String> = batch.iter().filter(|address| !candidates.contains(address)).cloned().collect();
         if new.is_empty() {
             continue;
@@ -222,7 +222,7 @@ where
             tracing::error!(failed, %reason, "cannot join a server and retry_max is reached; the agent is stopping");
             return runtime.tasks.fail();
         };
-        tracing::warn!(%reason, pause = delay.as_secs_f64(), "cannot join a server; retrying");
+        tracing::warn!(%reason, retry_in_secs = delay.as_secs_f64(), "cannot join a server; retrying");
         tokio::time::sleep(delay + runtime.seeds.jitter(delay / 8)).await;
     }
 }
@@ -307,13 +307,13 @@ mod tests {
         let runtime = Runtime::real(1);
         let servers = ServerList::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
         let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
-        let saved = directory.path().join("kept");
+        let saved_path = directory.path().join("kept");
         spawn_server_discovery(
             servers.clone(),
             vec![format!("exec:cat {}", servers_file.display())],
             join,
             7,
-            saved,
+            saved_path,
             &runtime,
         );
         // The command fails a few times before it prints the servers.
@@ -325,18 +325,25 @@ mod tests {
     #[tokio::test]
     async fn a_client_falls_back_to_its_saved_servers() {
         let directory = tempfile::tempdir().unwrap();
-        let [servers_file, saved] = ["printed", "kept"].map(|name| directory.path().join(name));
+        let [servers_file, saved_path] = ["printed", "kept"].map(|name| directory.path().join(name));
         std::fs::write(&servers_file, "b").unwrap();
         let configured_addresses = vec![format!("exec:cat {}", servers_file.display())];
         let start = || {
             let runtime = Runtime::real(1);
             let servers = ServerList::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
             let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
-            spawn_server_discovery(servers.clone(), configured_addresses.clone(), join, 7, saved.clone(), &runtime);
+            spawn_server_discovery(
+                servers.clone(),
+                configured_addresses.clone(),
+                join,
+                7,
+                saved_path.clone(),
+                &runtime,
+            );
             servers.watch_responding()
         };
         let _first = start();
-        while saved_servers(&saved, &configured_addresses).is_empty() {
+        while saved_servers(&saved_path, &configured_addresses).is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         std::fs::remove_file(&servers_file).unwrap();
@@ -344,7 +351,10 @@ mod tests {
         let responded =
             tokio::time::timeout(Duration::from_secs(60), reachable.wait_for(|is_reachable| *is_reachable)).await;
         assert!(responded.is_ok());
-        assert!(saved_servers(&saved, &["other".into()]).is_empty(), "servers saved for other addresses are ignored");
+        assert!(
+            saved_servers(&saved_path, &["other".into()]).is_empty(),
+            "servers saved for other addresses are ignored"
+        );
     }
 
     #[tokio::test]

@@ -109,18 +109,18 @@ impl MetricsRecorder {
         });
         let current_interval = current_interval();
         let samples = self.distributions().into_iter().filter_map(|(key, distribution)| {
-            let newest = distribution.reported_interval(current_interval)?;
+            let interval = distribution.reported_interval(current_interval)?;
             Some(SampledValue {
                 name: key.name().to_owned(),
                 display_labels: label_map(key_labels(&key)),
-                count: newest.count() as i64,
-                sum: newest.sum(),
-                mean: newest.sum() / newest.count() as f64,
-                min: newest.min(),
-                max: newest.max(),
+                count: interval.count() as i64,
+                sum: interval.sum(),
+                mean: interval.sum() / interval.count() as f64,
+                min: interval.min(),
+                max: interval.max(),
                 // The sum per second, as Nomad reports it.
-                rate: newest.sum() / INTERVAL_SECS as f64,
-                stddev: newest.stddev(),
+                rate: interval.sum() / INTERVAL_SECS as f64,
+                stddev: interval.stddev(),
             })
         });
         MetricsSummary {
@@ -168,7 +168,7 @@ impl MetricsRecorder {
                 // Prometheus' client libraries report NaN if there are no recent samples.
                 let value = distribution
                     .reported_interval(current_interval)
-                    .map_or(f64::NAN, |newest| newest.quantile(quantile));
+                    .map_or(f64::NAN, |interval| interval.quantile(quantile));
                 let labels = prometheus_labels(key_labels(&key).chain([("quantile", quantile_label)]));
                 let _infallible = writeln!(text, "{name}{labels} {value}");
             }
@@ -234,7 +234,8 @@ mod tests {
         // An interval that does not end during this test.
         let distant_interval = u64::MAX / 2;
         let record_sample = |value, current_interval| {
-            let record = |total: &Arc<SharedDistribution>| total.0.lock().unwrap().record(value, current_interval);
+            let record =
+                |histogram: &Arc<SharedDistribution>| histogram.0.lock().unwrap().record(value, current_interval);
             recorder.0.get_or_create_histogram(&key, record);
         };
         record_sample(88.0, 0);

@@ -76,11 +76,12 @@ impl Security {
             },
             ..NetworkConfig::plaintext(config.region.as_str())
         };
-        let network = Network::new(network_config, runtime.clone()).context("cannot use the certificates of the tls block")?;
-        let clients = if tls.verify_https_client { HttpsClientAuth::Required } else { HttpsClientAuth::Disabled };
+        let network =
+            Network::new(network_config, runtime.clone()).context("cannot use the certificates of the tls block")?;
+        let client_auth = if tls.verify_https_client { HttpsClientAuth::Required } else { HttpsClientAuth::Disabled };
         let https = match files.filter(|_| tls.http) {
             Some(files) => {
-                Some(Arc::new(Https::new(&files, clients).context("cannot use the certificates of the tls block")?))
+                Some(Arc::new(Https::new(&files, client_auth).context("cannot use the certificates of the tls block")?))
             }
             None => None,
         };

@@ -48,8 +48,8 @@ pub struct ServerRole {
     pub recovered: RecoveryInfo,
     /// The RPC service for other agents.
     pub rpc_service: RpcService,
-    pub start_gossip: Option<Gossip>,
-    pub encrypted: bool,
+    pub gossip: Option<Gossip>,
+    pub gossip_encrypted: bool,
 }
 
 impl ServerRole {
@@ -88,7 +88,7 @@ impl ServerRole {
             listener.serve(network, Arc::new(rpc_service.clone()), runtime);
         }
         let keyring = load_gossip_keyring(config, &dirs.server)?;
-        let encrypted = keyring.is_some();
+        let gossip_encrypted = keyring.is_some();
         let gossip = if config.mode == Mode::Development {
             None
         } else {
@@ -111,7 +111,7 @@ impl ServerRole {
                 runtime,
             );
         }
-        Ok(Self { server, raft, recovered, rpc_service, start_gossip: gossip, encrypted })
+        Ok(Self { server, raft, recovered, rpc_service, gossip: gossip, gossip_encrypted })
     }
 
     /// Leaves gracefully: transfers leadership and announces the departure.
@@ -123,7 +123,7 @@ impl ServerRole {
                 Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
-        if let Some(gossip) = &self.start_gossip {
+        if let Some(gossip) = &self.gossip {
             gossip.leave().await;
             // Keep serving until removed: with two voters, both are needed to commit the removal.
             let removed = tokio::time::timeout(REMOVAL_TIMEOUT, self.raft.wait_until_removed());
@@ -142,7 +142,7 @@ impl ServerRole {
             // If the transfer fails, the other servers hold an election.
             let _best_effort = tokio::time::timeout(TRANSFER_TIMEOUT, self.raft.transfer_leadership(None)).await;
         }
-        if let Some(gossip) = &self.start_gossip {
+        if let Some(gossip) = &self.gossip {
             gossip.stop().await;
         }
         self.raft.shutdown().await;
@@ -227,7 +227,7 @@ fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runt
     let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), local, remote: Dialer(network.clone()) };
     let servers = ServerList::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
     servers.pin_to_local(&config.advertise_rpc);
-    if role.start_gossip.is_some() {
+    if role.gossip.is_some() {
         runtime.tasks.spawn(TaskKind::Background, failover_loop(servers.clone(), role.server.clone()));
     }
     servers
@@ -297,13 +297,13 @@ impl ClientRole {
                     settings.servers.iter().chain(&settings.join.start).chain(&settings.join.retry).cloned().collect();
                 let dialer = Arc::new(Dialer(network.clone()));
                 let servers = ServerList::start(Vec::new(), &config.region, dialer, runtime.clone());
-                let saved = dirs.state.join("servers");
+                let saved_path = dirs.state.join("servers");
                 join::spawn_server_discovery(
                     servers.clone(),
                     configured,
                     settings.join.clone(),
                     config.ports.rpc,
-                    saved,
+                    saved_path,
                     runtime,
                 );
                 (Arc::new(servers.clone()), Some(servers))

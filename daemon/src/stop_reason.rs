@@ -22,12 +22,12 @@ const FALLBACK_MESSAGE: &str = "assuming a plain stop, not a host shutdown or a 
 /// This directory exists if systemd booted the host (sd_booted(3)).
 const SYSTEMD_RUNTIME_DIR: &str = "/run/systemd/system";
 /// The systemctl options that select the system's and the user's service manager.
-const SYSTEM: &str = "--system";
-const USER: &str = "--user";
+const SYSTEM_MANAGER: &str = "--system";
+const USER_MANAGER: &str = "--user";
 
 /// Whether the host is shutting down.
 pub async fn is_host_shutdown() -> bool {
-    has_job(&list_jobs(SYSTEM, "shutdown.target").await, "shutdown.target", "start")
+    has_job(&list_jobs(SYSTEM_MANAGER, "shutdown.target").await, "shutdown.target", "start")
 }
 
 /// Whether the agent is being restarted.
@@ -72,7 +72,7 @@ fn current_unit(cgroups: &str) -> Option<(&'static str, &str)> {
     cgroups.lines().find_map(|line| {
         let (parent, unit) = line.rsplit_once('/')?;
         // A user's manager is itself a service, `user@1000.service`, with its units below it.
-        let manager = if parent.contains("/user@") { USER } else { SYSTEM };
+        let manager = if parent.contains("/user@") { USER_MANAGER } else { SYSTEM_MANAGER };
         (unit.ends_with(".service") && !unit.starts_with("user@")).then_some((manager, unit))
     })
 }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_restart_job_means_a_restart() {
         let unit = current_unit("5:memory:/system.slice/nomadd.service\n0::/system.slice/nomadd.service\n");
-        assert_eq!(unit, Some((SYSTEM, "nomadd.service")));
+        assert_eq!(unit, Some((SYSTEM_MANAGER, "nomadd.service")));
         assert!(has_job("17 nomadd.service restart running\n", "nomadd.service", "restart"));
         assert!(!has_job("17 nomadd.service stop running\n", "nomadd.service", "restart"));
         assert_eq!(current_unit("0::/user.slice/user-0.slice/session-1.scope\n"), None);
@@ -102,6 +102,6 @@ mod tests {
     fn a_non_root_agent_queries_the_user_manager() {
         let manager = "/user.slice/user-1000.slice/user@1000.service";
         let cgroups = format!("5:pids:{manager}\n1:name=systemd:{manager}/app.slice/nomadd.service\n");
-        assert_eq!(current_unit(&cgroups), Some((USER, "nomadd.service")));
+        assert_eq!(current_unit(&cgroups), Some((USER_MANAGER, "nomadd.service")));
     }
 }

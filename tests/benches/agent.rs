@@ -67,7 +67,8 @@ fn main() {
         ("ui_jobs", || Box::pin(agent::ui::job_list())),
         ("ui_log", || Box::pin(agent::ui::fast_log())),
     ];
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a Tokio runtime");
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a Tokio runtime");
     for (name, run) in benchmarks {
         if filters.is_empty() || filters.iter().any(|arg| name.contains(arg.as_str())) {
             runtime.block_on(run());

@@ -10,7 +10,8 @@ use nomadd_tests::load::c1m::{Scale, run};
 fn main() {
     let full_scale = Scale { nodes: 5000, jobs: 1000, count: 1000, timeout: Duration::from_secs(300) };
     let scale = full_scale.with_env_overrides();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a Tokio runtime");
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a Tokio runtime");
     println!("c1m: {} nodes, {} jobs of {} allocations, three durable servers", scale.nodes, scale.jobs, scale.count);
     if scale.allocations() < full_scale.allocations() {
         println!("c1m: smaller than the full scale of {} allocations", full_scale.allocations());

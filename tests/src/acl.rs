@@ -42,12 +42,12 @@ impl ResponseStream {
 
     /// Reads until `text` appears, and returns everything read so far.
     pub async fn read_until(&mut self, text: &str) -> String {
-        let mut read = String::new();
-        while !read.contains(text) {
-            let line = tokio::time::timeout(Duration::from_secs(60), self.socket.read_line(&mut read)).await;
-            assert!(matches!(line, Ok(Ok(1..))), "no {text:?} in {read}");
+        let mut received = String::new();
+        while !received.contains(text) {
+            let read_result = tokio::time::timeout(Duration::from_secs(60), self.socket.read_line(&mut received)).await;
+            assert!(matches!(read_result, Ok(Ok(1..))), "no {text:?} in {received}");
         }
-        read
+        received
     }
 }
 

@@ -107,13 +107,14 @@ impl Agent {
     pub fn prepare_at(host: &str, flags: &[&str], configuration: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("nomadd-test-").tempdir().expect("a temporary directory");
         let (port, rpc_port, serf_port) = (free_port(), free_port(), free_port());
-        let data = if flags.contains(&"-dev") {
+        let data_dir_line = if flags.contains(&"-dev") {
             String::new()
         } else {
             format!("data_dir = \"{}\"\n", directory.path().join("data").display())
         };
-        let text =
-            format!("{data}ports {{\n  http = {port}\n  rpc = {rpc_port}\n  serf = {serf_port}\n}}\n{configuration}");
+        let text = format!(
+            "{data_dir_line}ports {{\n  http = {port}\n  rpc = {rpc_port}\n  serf = {serf_port}\n}}\n{configuration}"
+        );
         let file = directory.path().join("agent.hcl");
         std::fs::write(&file, text).expect("the configuration is written");
         let mut arguments = vec!["agent".to_owned(), format!("-config={}", file.display())];

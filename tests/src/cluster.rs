@@ -77,13 +77,14 @@ impl Cluster {
     pub async fn form_with(servers: usize, clients: usize, extra: &ExtraConfig) -> Self {
         let mut agents: Vec<Agent> =
             (1..=servers).map(|number| server(&format!("s{number}"), servers, &extra.server)).collect();
-        let join: Vec<String> = agents.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
+        let join_addresses: Vec<String> =
+            agents.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
         for server in &mut agents {
             let file = server.path().join("agent.hcl");
             let text = std::fs::read_to_string(&file).expect("the configuration is readable");
             let block = format!(
                 "  server_join {{\n    retry_join = [{}]\n    retry_interval = \"1s\"\n  }}\n}}\n",
-                join.join(", ")
+                join_addresses.join(", ")
             );
             let text = text.trim_end().strip_suffix('}').expect("the server block is the last").to_owned() + &block;
             std::fs::write(&file, extra.server_preamble.clone() + &text).expect("the configuration is written");

@@ -46,7 +46,7 @@ impl CommandOutput {
     }
     /// Panics unless the command exited with this code.
     #[track_caller]
-    pub fn code(self, code: i32) -> Self {
+    pub fn expect_code(self, code: i32) -> Self {
         assert!(
             self.code == code,
             "exit code {}, not {code}\n--- stdout\n{}\n--- stderr\n{}",

@@ -105,13 +105,13 @@ impl Registry {
         run("umoci", &["init", "--layout", &layout.display().to_string()]);
         run("umoci", &["new", "--image", &image]);
         run("umoci", &["unpack", "--image", &image, &bundle_path]);
-        let base =
+        let base_script =
             "set -e; mkdir -p bin etc tmp root; chmod 1777 tmp; cp /bin/busybox bin/; ./bin/busybox --install -s bin
             for file in bin/*; do [ -L $file ] && ln -sf busybox $file; done
             echo 'root:x:0:0:root:/root:/bin/sh' > etc/passwd; echo 'web:x:33:34:web:/srv:/bin/sh' >> etc/passwd
             echo 'root:x:0:' > etc/group; echo 'web:x:34:' >> etc/group; echo 'logs:x:50:web' >> etc/group";
         let status = Command::new("sh")
-            .args(["-c", &format!("{base}\n{script}")])
+            .args(["-c", &format!("{base_script}\n{script}")])
             .current_dir(bundle.join("rootfs"))
             .status()
             .expect("a shell runs");
@@ -133,15 +133,15 @@ impl Drop for Registry {
 
 /// Adds keys to the container configuration of a layout's only image.
 fn extend_config(layout: &Path, extensions: &serde_json::Map<String, Value>) {
-    let read = |path: &Path| -> Value {
+    let read_json = |path: &Path| -> Value {
         let text = std::fs::read(path).expect("the layout file is readable");
         serde_json::from_slice(&text).expect("valid JSON")
     };
-    let blob = |descriptor: &Value| {
+    let blob_path = |descriptor: &Value| {
         let digest = descriptor["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:"));
         layout.join("blobs/sha256").join(digest.expect("a digest"))
     };
-    let write = |descriptor: &mut Value, value: &Value| {
+    let write_blob = |descriptor: &mut Value, value: &Value| {
         let text = serde_json::to_vec(value).expect("valid JSON");
         let temp_path = layout.join("blobs/sha256/new");
         std::fs::write(&temp_path, &text).expect("the layout is writable");
@@ -151,12 +151,12 @@ fn extend_config(layout: &Path, extensions: &serde_json::Map<String, Value>) {
         (descriptor["digest"], descriptor["size"]) = (format!("sha256:{sum}").into(), text.len().into());
     };
     let path = layout.join("index.json");
-    let mut index = read(&path);
-    let mut manifest = read(&blob(&index["manifests"][0]));
-    let mut config = read(&blob(&manifest["config"]));
+    let mut index = read_json(&path);
+    let mut manifest = read_json(&blob_path(&index["manifests"][0]));
+    let mut config = read_json(&blob_path(&manifest["config"]));
     config["config"].as_object_mut().expect("a configuration").extend(extensions.clone());
-    write(&mut manifest["config"], &config);
-    write(&mut index["manifests"][0], &manifest);
+    write_blob(&mut manifest["config"], &config);
+    write_blob(&mut index["manifests"][0], &manifest);
     std::fs::write(path, index.to_string()).expect("the layout is writable");
 }
 

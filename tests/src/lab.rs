@@ -61,8 +61,8 @@ impl Lab {
         remove_leftovers();
         let prefix = format!("{DIR_PREFIX}{}-", std::process::id());
         let directory = tempfile::Builder::new().prefix(&prefix).tempdir().expect("a temporary directory");
-        for shared in ["shared", "bin"] {
-            std::fs::create_dir(directory.path().join(shared)).expect("a directory of the lab");
+        for subdirectory in ["shared", "bin"] {
+            std::fs::create_dir(directory.path().join(subdirectory)).expect("a directory of the lab");
         }
         ip("link set lo up");
         ip("link add br0 type bridge");
@@ -134,12 +134,12 @@ fn remove_leftovers() {
 
 /// Removes the cgroups of started allocations, which powered-off hosts leave behind empty.
 fn remove_allocation_cgroups(shared: &Path) {
-    let started = StartLog::read(shared);
+    let start_log = StartLog::read(shared);
     let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
-    for tasks in hierarchies.flatten().map(|entry| entry.path().join("nomad.slice")) {
-        for entry in std::fs::read_dir(tasks).into_iter().flatten().flatten() {
+    for slice_dir in hierarchies.flatten().map(|entry| entry.path().join("nomad.slice")) {
+        for entry in std::fs::read_dir(slice_dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if started.ids().any(|id| name.starts_with(id)) {
+            if start_log.ids().any(|id| name.starts_with(id)) {
                 let _ignored = std::fs::remove_dir(entry.path());
             }
         }

@@ -127,7 +127,7 @@ pub struct Vm {
 impl Vm {
     /// Powers the machine on. Its serial console is appended to a file.
     pub fn boot(config: &VmConfig, console: &Path) -> Self {
-        let tsc_rate = tsc_parameter();
+        let tsc_arg = tsc_parameter();
         let VmConfig { kernel, initrd, kernel_args, memory_mib, disks, images, processors, reboot, port_forwards } =
             config;
         let threads = if *processors > 1 { "multi" } else { "single" };
@@ -145,7 +145,7 @@ impl Vm {
             // The kernel cannot calibrate its clock on a busy host, so it is given the rate and told to trust it.
             .args([
                 "-append",
-                &format!("console=ttyS0 quiet panic=-1 tsc=reliable {tsc_rate} no_timer_check {kernel_args}"),
+                &format!("console=ttyS0 quiet panic=-1 tsc=reliable {tsc_arg} no_timer_check {kernel_args}"),
             ]);
         for (number, socket) in disks.iter().enumerate() {
             let socket = socket.display();
@@ -163,11 +163,11 @@ impl Vm {
         }
         let forward_option =
             |(host_port, guest_port): &(u16, u16)| format!(",hostfwd=tcp:127.0.0.1:{host_port}-:{guest_port}");
-        let net: String = port_forwards.iter().map(forward_option).collect();
+        let forward_options: String = port_forwards.iter().map(forward_option).collect();
         // The guest cannot open outgoing connections.
         qemu.args([
             "-netdev",
-            &format!("user,id=net,restrict=on{net}"),
+            &format!("user,id=net,restrict=on{forward_options}"),
             "-device",
             "virtio-net-pci,netdev=net,romfile=",
         ]);

@@ -22,7 +22,7 @@ mod hosts {
     pub mod rootless;
     pub mod shutdown;
     pub mod small_disk;
-    pub mod speed;
+    pub mod task_benchmarks;
     pub mod trust;
     pub mod units;
     pub mod upgrade;

@@ -51,11 +51,11 @@ fn is_root() -> bool {
 }
 
 /// Builds a package of this build's binaries in a directory.
-fn build_package(kind: &str, version: &str, directory: &Path) -> PathBuf {
+fn build_package(package_format: &str, version: &str, directory: &Path) -> PathBuf {
     let binaries = binary("nomadd-executor");
     let text = run_ok(
         Command::new(repo_root().join("packaging/make-packages"))
-            .args([kind.as_ref(), binaries.parent().unwrap().as_os_str(), directory.as_os_str()])
+            .args([package_format.as_ref(), binaries.parent().unwrap().as_os_str(), directory.as_os_str()])
             .envs([("NOMADD_COMPRESSION", "none"), ("NOMADD_PAYLOAD", "w0.gzdio"), ("NOMADD_VERSION", version)]),
     );
     PathBuf::from(text.lines().last().unwrap())

@@ -43,7 +43,7 @@ async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64
     ledger.wait_for_acks(writes, || server.console_tail()).await;
     ledger.expect_failures();
     let log_summary = server.raft_log_summary();
-    let cut_result = server.cut(timing, seed).await;
+    let cut_result = server.cut_power(timing, seed).await;
     for worker in workers {
         worker.await.unwrap();
     }

@@ -87,20 +87,21 @@ fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Ou
     (failure, totals)
 }
 
-fn report_outcome(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, lines: usize) {
-    let skipped = outcome.lines.len().saturating_sub(lines);
+fn report_outcome(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, max_lines: usize) {
+    let skipped = outcome.lines.len().saturating_sub(max_lines);
     if skipped > 0 {
         println!("… {skipped} lines before; replay the seed for all of them");
     }
     outcome.lines.iter().skip(skipped).for_each(|line| println!("{line}"));
     let mutant = mutant.map(|mutant| format!(" MUTANT={}", mutant.name())).unwrap_or_default();
-    println!("seed {seed} failed (trace {:016x}); replay it with: make simulate SEED={seed}{mutant}", outcome.hash);
+    let result = if outcome.violations.is_empty() { "passed" } else { "failed" };
+    println!("seed {seed} {result} (trace {:016x}); replay it with: make simulate SEED={seed}{mutant}", outcome.hash);
 }
 
 fn check_seeds(first: u64, count: u64) -> bool {
     let started_at = Instant::now();
-    let (found, totals) = run_seeds(first, count, None);
-    if let Some((seed, outcome)) = found {
+    let (failure, totals) = run_seeds(first, count, None);
+    if let Some((seed, outcome)) = failure {
         report_outcome(seed, &outcome, None, 60);
         return false;
     }
@@ -111,8 +112,8 @@ fn check_seeds(first: u64, count: u64) -> bool {
 
 fn finds_mutant(mutant: Mutant, first: u64, count: u64) -> bool {
     let started_at = Instant::now();
-    let (found, _) = run_seeds(first, count, Some(mutant));
-    match found {
+    let (failure, _) = run_seeds(first, count, Some(mutant));
+    match failure {
         Some((seed, outcome)) => {
             let violation = outcome.violations.first().cloned().unwrap_or_default();
             println!(
@@ -168,7 +169,7 @@ fn main() -> ExitCode {
                 return ExitCode::SUCCESS;
             }
             // Flags that the test runner passes to every test.
-            _ => quiet |= argument == "--quiet" || argument == "-q",
+            _ => {}
         }
     }
     let passed = match (count, first, mutant) {
@@ -179,12 +180,11 @@ fn main() -> ExitCode {
         }
         (None, Some(seed), None) => {
             let outcome = run(seed, None);
-            let lines = if quiet { 60 } else { usize::MAX };
             outcome.lines.iter().for_each(|line| println!("{line}"));
             if outcome.violations.is_empty() {
                 println!("seed {seed} passed (trace {:016x}); {:?}", outcome.hash, outcome.counts);
             } else {
-                report_outcome(seed, &outcome, None, lines.min(1));
+                report_outcome(seed, &outcome, None, 1);
             }
             outcome.violations.is_empty()
         }

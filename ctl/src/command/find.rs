@@ -22,8 +22,8 @@ pub fn with_namespace(context: &Context, namespace: &str) -> Context {
 
 /// Resolves an allocation ID prefix.
 pub async fn allocation(context: &Context, prefix: &str, id_length: IdLength) -> Result<AllocationListStub, Failure> {
-    let id = |found: &AllocationListStub| found.id.to_string();
-    let found = list_by_prefix(&context.client, "/v1/allocations", prefix, id, "querying allocation").await?;
+    let id_of = |found: &AllocationListStub| found.id.to_string();
+    let found = list_by_prefix(&context.client, "/v1/allocations", prefix, id_of, "querying allocation").await?;
     let verbose = id_length == IdLength::Full;
     only_match(
         found,
@@ -42,8 +42,8 @@ pub async fn node(
     action: &str,
     id_label: &str,
 ) -> Result<NodeListStub, Failure> {
-    let id = |found: &NodeListStub| found.id.to_string();
-    let found = list_by_prefix(&context.client, "/v1/nodes", prefix, id, action).await?;
+    let id_of = |found: &NodeListStub| found.id.to_string();
+    let found = list_by_prefix(&context.client, "/v1/nodes", prefix, id_of, action).await?;
     only_match(
         found,
         || format!("No node(s) with {id_label} {prefix:?} found"),
@@ -68,8 +68,8 @@ pub async fn local_node_id(context: &Context) -> Result<String, Failure> {
 
 /// Resolves an evaluation ID prefix.
 pub async fn evaluation(context: &Context, prefix: &str, id_length: IdLength) -> Result<Evaluation, Failure> {
-    let id = |found: &Evaluation| found.id.to_string();
-    let found = list_by_prefix(&context.client, "/v1/evaluations", prefix, id, "querying evaluation").await?;
+    let id_of = |found: &Evaluation| found.id.to_string();
+    let found = list_by_prefix(&context.client, "/v1/evaluations", prefix, id_of, "querying evaluation").await?;
     only_match(
         found,
         || format!("No evaluation(s) with prefix or id {prefix:?} found"),
@@ -81,8 +81,8 @@ pub async fn evaluation(context: &Context, prefix: &str, id_length: IdLength) ->
 
 /// Resolves a deployment ID prefix.
 pub async fn deployment(context: &Context, prefix: &str, id_length: IdLength) -> Result<Deployment, Failure> {
-    let id = |found: &Deployment| found.id.to_string();
-    let found = list_by_prefix(&context.client, "/v1/deployments", prefix, id, "retrieving deployment").await?;
+    let id_of = |found: &Deployment| found.id.to_string();
+    let found = list_by_prefix(&context.client, "/v1/deployments", prefix, id_of, "retrieving deployment").await?;
     let no_match_message = || format!("Error retrieving deployment: Deployment ID {prefix:?} matched no deployments");
     only_match(found, no_match_message, |matches| {
         format!(
@@ -98,8 +98,9 @@ pub async fn scaling_policy(
     prefix: &str,
     id_length: IdLength,
 ) -> Result<ScalingPolicyListStub, Failure> {
-    let id = |found: &ScalingPolicyListStub| found.id.to_string();
-    let found = list_by_prefix(&context.client, "/v1/scaling/policies", prefix, id, "querying scaling policy").await?;
+    let id_of = |found: &ScalingPolicyListStub| found.id.to_string();
+    let found =
+        list_by_prefix(&context.client, "/v1/scaling/policies", prefix, id_of, "querying scaling policy").await?;
     only_match(
         found,
         || format!("No scaling policies with prefix or id {prefix:?} found"),
@@ -137,7 +138,7 @@ async fn list_by_prefix<T: DeserializeOwned>(
     client: &Client,
     path: &str,
     prefix: &str,
-    id: impl Fn(&T) -> String,
+    id_of: impl Fn(&T) -> String,
     action: &str,
 ) -> Result<Vec<T>, Failure> {
     if prefix.chars().count() < 2 {
@@ -146,7 +147,12 @@ async fn list_by_prefix<T: DeserializeOwned>(
     let request = Request::get(path).query("prefix", even_prefix(prefix));
     let response = client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::request(action, &error))?;
     let lowercase_prefix = prefix.to_lowercase();
-    Ok(response.value.unwrap_or_default().into_iter().filter(|item| id(item).starts_with(&lowercase_prefix)).collect())
+    Ok(response
+        .value
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|item| id_of(item).starts_with(&lowercase_prefix))
+        .collect())
 }
 
 /// Drops the last digit of an odd-length prefix, because servers match IDs by whole bytes.

@@ -98,7 +98,7 @@ async fn login_with_oidc(method: &AclAuthMethod, address: &str, context: &Contex
         requests::call_with_body(context, Request::put("/v1/acl/oidc/auth-url"), &auth_url_request, "performing login")
             .await?;
     eprintln!("Complete the login in your browser. If none opens, go to:\n\n    {}\n", printable(&auth_url));
-    let state = callback::parameters(&auth_url).remove("state").unwrap_or_default();
+    let state = callback::query_parameters(&auth_url).remove("state").unwrap_or_default();
     tokio::spawn(async move {
         if let Err(error) = browser::open(&auth_url).await {
             eprintln!("No browser was opened: {error}");

@@ -29,7 +29,7 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let to_failure =
         |error: nomadd_api::ApiError| Failure::new(format!("error starting monitor: {}", format_error_chain(&error)));
-    let node = match &args.node_id {
+    let node_id = match &args.node_id {
         None => String::new(),
         Some(prefix) => {
             let found = find::node(&context, prefix, IdLength::Short, "querying node", "prefix or id").await?;
@@ -38,7 +38,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let request = Request::get("/v1/agent/monitor")
         .query("log_level", &args.log_level)
-        .query("node_id", node)
+        .query("node_id", node_id)
         .query("server_id", &args.server_id)
         .query("log_json", if args.json { "true" } else { "" });
     let follow = async {

@@ -106,7 +106,7 @@ fn format_details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String 
     if args.short {
         return parts.concat();
     }
-    let mut section = |title: &str, text: String| parts.push(format!("{}\n{text}", context.bold(title)));
+    let mut add_section = |title: &str, text: String| parts.push(format!("{}\n{text}", context.bold(title)));
     let mut unhealthy = Table::new(&["Node ID", "Type", "Description"]);
     for (kind, instances) in [("controller", &plugin.controllers), ("node", &plugin.nodes)] {
         for (node_id, info) in instances.iter().filter(|(_, info)| !info.healthy) {
@@ -118,17 +118,17 @@ fn format_details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String 
         }
     }
     if !unhealthy.is_empty() {
-        section("Unhealthy Instances", unhealthy.render());
+        add_section("Unhealthy Instances", unhealthy.render());
     }
     if args.verbose {
         if let Some(info) = plugin.controllers.values().find_map(|info| info.controller_info.as_ref()) {
-            section("Controller Capabilities", format_capabilities(&json!(info)));
+            add_section("Controller Capabilities", format_capabilities(&json!(info)));
         }
         if let Some(info) = plugin.nodes.values().find_map(|info| info.node_info.as_ref()) {
-            section("Node Capabilities", format_capabilities(&json!(info)));
+            add_section("Node Capabilities", format_capabilities(&json!(info)));
         }
     }
-    section("Allocations", allocations::sorted_table(&plugin.allocations, args.verbose, text::now()));
+    add_section("Allocations", allocations::sorted_table(&plugin.allocations, args.verbose, text::now()));
     parts.join("\n\n")
 }
 

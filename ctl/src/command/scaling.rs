@@ -100,7 +100,8 @@ async fn info(args: Info, context: &Context) -> CommandResult {
     let to_failure = |error: ApiError| Failure::request("querying scaling policy", &error);
     let request = Request::get(format!("/v1/scaling/policy/{}", found.id));
     let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
-    if let Some(text) = args.output.render(&value)? { print!("{text}");
+    if let Some(text) = args.output.render(&value)? {
+        print!("{text}");
         return Ok(0);
     }
     let policy: ScalingPolicy = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;

@@ -67,8 +67,8 @@ pub async fn search(id: &str, context: &Context) -> Result<SearchResponse, Failu
 }
 
 /// Returns the one kind that matched. An exact ID takes precedence over prefixes.
-pub fn select_kind<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
-    let matches_for = |kind: &str| found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
+pub fn select_kind<'a>(response: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
+    let matches_for = |kind: &str| response.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
     let matched: Vec<&(&str, &str)> = KINDS.iter().filter(|(kind, _)| !matches_for(kind).is_empty()).collect();
     let exact: Vec<_> = matched.iter().filter(|(kind, _)| matches_for(kind).iter().any(|name| name == id)).collect();
     match (matched.as_slice(), exact.as_slice()) {

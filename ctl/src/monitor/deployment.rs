@@ -27,7 +27,7 @@ pub struct DeploymentOutcome {
     /// The final status of the deployment itself.
     pub status: DeploymentStatus,
     /// The status of the last deployment that rolled it back, if one did.
-    pub find_rollback: Option<DeploymentStatus>,
+    pub rollback_status: Option<DeploymentStatus>,
 }
 
 /// Monitors a deployment until it finishes, and then its rollback if there is one. `indent` is printed on the line
@@ -43,8 +43,8 @@ pub async fn follow_deployment(
     loop {
         let last = watch_one(context, &id, length, indent).await?;
         let outcome = match previous {
-            None => DeploymentOutcome { status: last.status, find_rollback: None },
-            Some(outcome) => DeploymentOutcome { find_rollback: Some(last.status), ..outcome },
+            None => DeploymentOutcome { status: last.status, rollback_status: None },
+            Some(outcome) => DeploymentOutcome { rollback_status: Some(last.status), ..outcome },
         };
         previous = Some(outcome);
         let Some(next) = find_rollback(context, &last).await? else { return Ok(outcome) };
@@ -206,11 +206,11 @@ impl LiveView {
         if self.drawn_lines > 0 {
             print!("\u{1b}[{}A\u{1b}[0G\u{1b}[J", self.drawn_lines + 1);
         }
-        let short = length.format(id);
+        let display_id = length.format(id);
         match deployment.status {
-            DeploymentStatus::Successful => println!("  ✓ Deployment {short:?} successful"),
+            DeploymentStatus::Successful => println!("  ✓ Deployment {display_id:?} successful"),
             status if is_in_progress(status) => println!("{}", self.spinner_line(id, length)),
-            status => println!("  ! Deployment {short:?} {status}"),
+            status => println!("  ! Deployment {display_id:?} {status}"),
         }
         println!("    ");
         self.drawn_lines = 1;

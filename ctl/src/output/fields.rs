@@ -97,7 +97,7 @@ const WITH_OMITTED_FIELDS: &[FillOmittedFn] = &[
 /// Adds `key` as null to every object that may lack it. Returns whether anything was added.
 pub fn add_optional(data: &mut Value, key: &str) -> bool {
     let mut omitted = Map::new();
-    WITH_OMITTED_FIELDS.iter().for_each(|complete| complete(&mut omitted));
+    WITH_OMITTED_FIELDS.iter().for_each(|fill| fill(&mut omitted));
     add_in_scope(data, key, if omitted.contains_key(key) { Scope::Subtree } else { Scope::Nowhere })
 }
 

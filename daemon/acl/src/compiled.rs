@@ -54,7 +54,7 @@ fn literal_count(pattern: &str) -> usize {
 fn best_match<'a, C>(rules: &'a ByLabel<C>, name: &str) -> Option<&'a MergedRule<C>> {
     rules.get(name).or_else(|| {
         let matching = rules.iter().filter(|(pattern, _)| glob(pattern, name));
-        matching.max_by_key(|(pattern, _)| literal_count(pattern)).map(|(_, granted)| granted)
+        matching.max_by_key(|(pattern, _)| literal_count(pattern)).map(|(_, rule)| rule)
     })
 }
 
@@ -100,10 +100,10 @@ impl Acl {
     }
 
     fn add(&mut self, policy: &Policy) {
-        for namespace in &policy.parse_namespace_rules {
-            merge(&mut self.namespaces, &namespace.parse_rule);
+        for namespace in &policy.namespaces {
+            merge(&mut self.namespaces, &namespace.rule);
             for path in &namespace.variables {
-                merge(self.variables.entry(namespace.parse_rule.label.clone()).or_default(), path);
+                merge(self.variables.entry(namespace.rule.label.clone()).or_default(), path);
             }
         }
         policy.node_pools.iter().for_each(|rule| merge(&mut self.node_pools, rule));
@@ -131,19 +131,19 @@ impl Acl {
 
     /// Whether the caller has a capability in a namespace.
     pub fn allows_namespace(&self, namespace: &str, capability: Capability) -> bool {
-        self.management || best_match(&self.namespaces, namespace).is_some_and(|granted| granted.has(capability))
+        self.management || best_match(&self.namespaces, namespace).is_some_and(|rule| rule.has(capability))
     }
 
     /// Whether any rule grants the capability, so that a list over all namespaces may be non-empty.
     pub fn allows_in_any_namespace(&self, capability: Capability) -> bool {
-        self.management || self.namespaces.values().any(|granted| granted.has(capability))
+        self.management || self.namespaces.values().any(|rule| rule.has(capability))
     }
 
     /// Whether the caller may see a namespace: it has a capability there, or a rule for its variables.
     pub fn is_namespace_visible(&self, namespace: &str) -> bool {
         match best_match(&self.namespaces, namespace) {
-            Some(granted) if granted.deny => false,
-            granted => granted.is_some_and(MergedRule::has_any) || self.allows_any_variable(namespace),
+            Some(rule) if rule.deny => false,
+            rule => rule.is_some_and(MergedRule::has_any) || self.allows_any_variable(namespace),
         }
     }
 
@@ -157,8 +157,8 @@ impl Acl {
         if self.management {
             return true;
         }
-        if let Some(granted) = self.variables.get(namespace).and_then(|paths| paths.get(path)) {
-            return granted.has(capability);
+        if let Some(rule) = self.variables.get(namespace).and_then(|paths| paths.get(path)) {
+            return rule.has(capability);
         }
         if capability <= VariableCapability::Read && self.is_workload_variable(namespace, path) {
             return true;
@@ -166,9 +166,9 @@ impl Acl {
         let in_namespace = self.variables.iter().filter(|(pattern, _)| glob(pattern, namespace));
         let rules = in_namespace.flat_map(|(namespace_pattern, paths)| {
             let matching = paths.iter().filter(|(pattern, _)| glob(pattern, path));
-            matching.map(|(pattern, granted)| (literal_count(namespace_pattern) + literal_count(pattern), granted))
+            matching.map(|(pattern, rule)| (literal_count(namespace_pattern) + literal_count(pattern), rule))
         });
-        rules.max_by_key(|(literals, _)| *literals).is_some_and(|(_, granted)| granted.has(capability))
+        rules.max_by_key(|(literals, _)| *literals).is_some_and(|(_, rule)| rule.has(capability))
     }
 
     /// Whether the caller may list any variable of the namespace; `*` means any namespace.
@@ -180,7 +180,7 @@ impl Acl {
 
     /// Whether some rule lets the caller write a variable of the namespace; `*` stands for any namespace.
     pub fn allows_writing_any_variable(&self, namespace: &str) -> bool {
-        self.management || self.variable_rules(namespace).any(|granted| granted.has(VariableCapability::Write))
+        self.management || self.variable_rules(namespace).any(|rule| rule.has(VariableCapability::Write))
     }
 
     fn variable_rules(&self, namespace: &str) -> impl Iterator<Item = &MergedRule<VariableCapability>> {
@@ -205,14 +205,14 @@ impl Acl {
 
     /// Whether the caller has a level on a key of the KV store.
     pub fn allows_kv(&self, key: &str, level: Level) -> bool {
-        self.management || best_match(&self.kv, key).is_some_and(|granted| granted.has(level))
+        self.management || best_match(&self.kv, key).is_some_and(|rule| rule.has(level))
     }
 
     /// Whether the caller may write every key with a prefix, existing or not: one glob grants them all, and no more
     /// specific rule excludes one.
     pub fn allows_kv_tree_write(&self, prefix: &str) -> bool {
         let covering = self.kv.iter().filter(|(pattern, _)| pattern.ends_with('*') && glob(pattern, prefix));
-        let Some((pattern, granted)) = covering.max_by_key(|(pattern, _)| literal_count(pattern)) else {
+        let Some((pattern, covering_rule)) = covering.max_by_key(|(pattern, _)| literal_count(pattern)) else {
             return self.management;
         };
         let may_override = |other: &str| match other.split_once('*') {
@@ -221,7 +221,8 @@ impl Acl {
                 literal_count(other) >= literal_count(pattern) && (head.starts_with(prefix) || prefix.starts_with(head))
             }
         };
-        granted.has(Level::Write) && self.kv.iter().all(|(other, rule)| rule.has(Level::Write) || !may_override(other))
+        covering_rule.has(Level::Write)
+            && self.kv.iter().all(|(other, rule)| rule.has(Level::Write) || !may_override(other))
     }
 
     /// Whether some `kv` rule grants anything.
@@ -231,7 +232,7 @@ impl Acl {
 
     /// Whether the caller has a capability on a node pool.
     pub fn allows_node_pool(&self, pool: &str, capability: PoolCapability) -> bool {
-        self.management || best_match(&self.node_pools, pool).is_some_and(|granted| granted.has(capability))
+        self.management || best_match(&self.node_pools, pool).is_some_and(|rule| rule.has(capability))
     }
 
     /// Whether some `node_pool` rule grants anything.
@@ -241,7 +242,7 @@ impl Acl {
 
     /// Whether a job of the caller may mount a host volume.
     pub fn allows_host_volume(&self, name: &str, capability: VolumeCapability) -> bool {
-        self.management || best_match(&self.host_volumes, name).is_some_and(|granted| granted.has(capability))
+        self.management || best_match(&self.host_volumes, name).is_some_and(|rule| rule.has(capability))
     }
 
     /// Whether the `node` rule grants a level.

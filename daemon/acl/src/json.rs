@@ -13,7 +13,7 @@ impl Policy {
             "Agent": self.agent.last().map(level_rule_json),
             "ExtraKeysHCL": null,
             "HostVolumes": list_or_null(&self.host_volumes, named_rule_json),
-            "Namespaces": list_or_null(&self.parse_namespace_rules, namespace_rule_json),
+            "Namespaces": list_or_null(&self.namespaces, namespace_rule_json),
             "Node": self.node.last().map(level_rule_json),
             "NodePools": list_or_null(&self.node_pools, named_rule_json),
             "Operator": self.operator.last().map(unnamed_rule_json),
@@ -49,10 +49,10 @@ fn named_rule_json<C: Display>(rule: &Rule<C>) -> Value {
     json!({ "Capabilities": capability_names(rule), "Name": rule.label, "Policy": rule.policy })
 }
 
-fn namespace_rule_json(NamespaceRule { parse_rule, variables }: &NamespaceRule) -> Value {
+fn namespace_rule_json(NamespaceRule { rule, variables }: &NamespaceRule) -> Value {
     let paths =
         list_or_null(variables, |path| json!({ "Capabilities": capability_names(path), "PathSpec": path.label }));
-    let mut value = named_rule_json(parse_rule);
+    let mut value = named_rule_json(rule);
     value["Variables"] = if paths.is_null() { Value::Null } else { json!({ "Paths": paths }) };
     value
 }

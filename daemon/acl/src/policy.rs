@@ -52,14 +52,14 @@ pub(crate) struct Rule<C> {
 /// A `namespace` block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamespaceRule {
-    pub parse_rule: Rule<Capability>,
+    pub rule: Rule<Capability>,
     pub variables: Vec<Rule<VariableCapability>>,
 }
 
 /// The parsed rules of a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    pub(crate) parse_namespace_rules: Vec<NamespaceRule>,
+    pub(crate) namespaces: Vec<NamespaceRule>,
     pub(crate) node_pools: Vec<Rule<PoolCapability>>,
     pub(crate) host_volumes: Vec<Rule<VolumeCapability>>,
     pub(crate) kv: Vec<Rule<Level>>,
@@ -81,7 +81,7 @@ impl Policy {
         let mut policy = Self::default();
         for (name, entry) in &root {
             match name.as_str() {
-                "namespace" => policy.parse_namespace_rules = parse_namespace_rules(entry)?,
+                "namespace" => policy.namespaces = parse_namespace_rules(entry)?,
                 "node_pool" => policy.node_pools = parse_named_rules(name, entry)?,
                 "host_volume" => policy.host_volumes = parse_named_rules(name, entry)?,
                 "kv" => policy.kv = parse_path_rules(name, entry)?,
@@ -157,7 +157,7 @@ fn parse_namespace_rules(entry: &Entry) -> Result<Vec<NamespaceRule>, PolicyErro
                 return Err(error_at(&entry.position, "the variables block needs at least one path block".into()));
             }
         }
-        rules.push(NamespaceRule { parse_rule: parse_rule("namespace", label, block)?, variables });
+        rules.push(NamespaceRule { rule: parse_rule("namespace", label, block)?, variables });
     }
     Ok(rules)
 }
@@ -283,7 +283,7 @@ mod tests {
         let hcl = "namespace \"a\" {\n policy = \"read\"\n variables {\n path \"x/*\" {\n capabilities = [\"read\"]\n }\n }\n}\nnode {\n policy = \"write\"\n}\n";
         let json = r#"{"namespace": {"a": {"policy": "read", "variables": {"path": {"x/*": {"capabilities": ["read"]}}}}}, "node": {"policy": "write"}}"#;
         let expected = Policy::parse(hcl).unwrap();
-        assert_eq!(expected.parse_namespace_rules[0].variables[0].label, "x/*");
+        assert_eq!(expected.namespaces[0].variables[0].label, "x/*");
         for text in [json.to_owned(), hcl.replace('\n', "\r\n"), format!("\u{feff}{hcl}")] {
             assert_eq!(Policy::parse(&text).unwrap(), expected, "{text}");
         }
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn a_namespace_block_without_a_label_is_for_the_default_namespace() {
         let policy = Policy::parse("namespace { policy = \"read\" }").unwrap();
-        assert_eq!(policy.parse_namespace_rules[0].parse_rule.label, "default");
+        assert_eq!(policy.namespaces[0].rule.label, "default");
     }
 
     #[test]

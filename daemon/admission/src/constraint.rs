@@ -220,10 +220,10 @@ mod tests {
 
     #[test]
     fn weights_and_percentages_are_range_checked() {
-        let preference = Affinity { l_target: "a".into(), operand: "=".into(), r_target: "b".into(), weight: 0 };
-        assert_eq!(check_affinity(&preference).into_messages(), ["Affinity weight cannot be zero"]);
+        let affinity = Affinity { l_target: "a".into(), operand: "=".into(), r_target: "b".into(), weight: 0 };
+        assert_eq!(check_affinity(&affinity).into_messages(), ["Affinity weight cannot be zero"]);
         assert_eq!(
-            check_affinity(&Affinity { weight: 101, ..preference }).into_messages(),
+            check_affinity(&Affinity { weight: 101, ..affinity }).into_messages(),
             ["Affinity weight must be within the range [-100,100]"]
         );
         let target = |value: &str, percent| SpreadTarget { value: value.into(), percent };

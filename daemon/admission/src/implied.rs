@@ -15,11 +15,11 @@ const MIN_PLUGIN_VERSION: &str = ">= 0.4.0";
 /// Adds the implied constraints that are not already present.
 pub(crate) fn add_constraints(job: &mut Job) {
     for group in &mut job.task_groups {
-        let (services, checks) = uses_nomad_services(group);
-        if services {
+        let (has_services, has_checks) = uses_nomad_services(group);
+        if has_services {
             add_unless_constrained(group, "${attr.nomad.service_discovery}", "=", "true");
         }
-        if checks {
+        if has_checks {
             add_unless_constrained(group, "${attr.nomad.version}", "semver", ">= 1.4.0");
         }
         if all_services(group).any(|service| service.provider == "consul") {

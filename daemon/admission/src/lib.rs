@@ -177,18 +177,18 @@ fn canonicalize_job(submitted: spec::Job, context: &AdmissionContext<'_>) -> (Jo
         .map(|pools| pools.default.as_str())
         .filter(|pool| !pool.is_empty())
         .unwrap_or("default");
-    let settings = JobDefaults {
+    let defaults = JobDefaults {
         region: context.region.into(),
         namespace: context.namespace.into(),
         node_pool: node_pool.into(),
         priority: context.limits.default_priority,
     };
-    let unknown = submitted.kind.as_deref().is_some_and(|kind| kind.parse::<JobType>().is_err());
-    let fallback = unknown.then(|| spec::Job { kind: Some("batch".into()), ..submitted.clone() });
-    match canonicalize(submitted, &settings) {
+    let has_unknown_type = submitted.kind.as_deref().is_some_and(|kind| kind.parse::<JobType>().is_err());
+    let fallback = has_unknown_type.then(|| spec::Job { kind: Some("batch".into()), ..submitted.clone() });
+    match canonicalize(submitted, &defaults) {
         Ok(job) => (job, None),
         Err(CanonicalizeError::JobType(kind)) => {
-            (canonicalize(fallback.unwrap_or_default(), &settings).unwrap_or_default(), Some(kind))
+            (canonicalize(fallback.unwrap_or_default(), &defaults).unwrap_or_default(), Some(kind))
         }
     }
 }

@@ -100,11 +100,11 @@ fn check_attempts_fit(policy: &ReschedulePolicy) -> Problems {
             possible_attempts += 1;
         }
     }
-    let rest = attempts - growing_attempts;
+    let remaining_attempts = attempts - growing_attempts;
     if needed_nanos <= interval.0 {
-        possible_attempts += rest.min((interval.0 - needed_nanos) / last_delay.max(1));
+        possible_attempts += remaining_attempts.min((interval.0 - needed_nanos) / last_delay.max(1));
     }
-    needed_nanos = needed_nanos.saturating_add(last_delay.saturating_mul(rest));
+    needed_nanos = needed_nanos.saturating_add(last_delay.saturating_mul(remaining_attempts));
     if possible_attempts >= *attempts {
         return problems;
     }

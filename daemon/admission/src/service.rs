@@ -135,14 +135,10 @@ fn check_service(service: &Service) -> Problems {
     if !matches!(provider, "" | "consul" | "nomad") {
         problems.push(format!("Service provider must be \"consul\", or \"nomad\"; not {provider:?}"));
     }
-    for service_check in &service.checks {
+    for check in &service.checks {
         problems.push_nested(
-            format_args!("Check {} invalid", service_check.name),
-            if provider == "nomad" {
-                validate_nomad_check(service_check)
-            } else {
-                validate_consul_check(service_check)
-            },
+            format_args!("Check {} invalid", check.name),
+            if provider == "nomad" { validate_nomad_check(check) } else { validate_consul_check(check) },
         );
     }
     problems

@@ -29,7 +29,7 @@ pub(crate) const TOKEN_HEADER: &str = "X-Nomad-Token";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time and interval of TCP keepalive probes. Nine unanswered probes close the connection. Without them, a
 /// blocking query would hang forever if the agent's host disappeared.
-const KEEPALIVE: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A client of one agent.
 #[derive(Clone)]
@@ -288,7 +288,7 @@ impl Client {
     /// Sends a request and reads the whole response.
     pub async fn bytes(&self, request: Request) -> Result<ApiResponse<Bytes>, ApiError> {
         let response = self.send(request).await?;
-        let meta = meta(&response);
+        let meta = parse_meta(&response);
         let collected = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
             if error.is::<http_body_util::LengthLimitError>() {
                 ApiError::TooLarge(MAX_RESPONSE_BYTES)
@@ -315,12 +315,12 @@ async fn dial(host: &str, port: u16) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect((host, port)).await?;
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&stream, true)?;
-    sockopt::set_tcp_keepidle(&stream, KEEPALIVE)?;
-    sockopt::set_tcp_keepintvl(&stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
     Ok(stream)
 }
 
-fn meta<B>(response: &Response<B>) -> Meta {
+fn parse_meta<B>(response: &Response<B>) -> Meta {
     // A page token may contain a name with non-ASCII characters.
     let text = |name: &str| {
         let value = response.headers().get(name).map(HeaderValue::as_bytes).unwrap_or_default();
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn page_token_may_contain_non_ascii_characters() {
         let response = Response::builder().header("X-Nomad-NextToken", "default.jäger").body(()).unwrap();
-        assert_eq!(meta(&response).next_token, "default.jäger");
+        assert_eq!(parse_meta(&response).next_token, "default.jäger");
     }
 
     #[tokio::test]
@@ -349,7 +349,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = dial("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
         assert!(sockopt::socket_keepalive(&socket).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEPALIVE);
-        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEPALIVE);
+        assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEPALIVE_INTERVAL);
+        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEPALIVE_INTERVAL);
     }
 }

@@ -8,9 +8,9 @@ use nomadd_model::{
 use crate::list::true_or_empty;
 use crate::{ApiError, Client, ListOptions, Request, encode_path_segment};
 
-const SNAPSHOTS: &str = "/v1/volumes/snapshot";
+const SNAPSHOTS_PATH: &str = "/v1/volumes/snapshot";
 
-fn route(id: &str, operation: &str) -> String {
+fn volume_path(id: &str, operation: &str) -> String {
     format!("/v1/volume/csi/{}{operation}", encode_path_segment(id))
 }
 
@@ -31,7 +31,7 @@ impl Client {
 
     /// Reads a CSI plugin.
     pub async fn csi_plugin(&self, id: &str) -> Result<CSIPlugin, ApiError> {
-        self.value(Request::get(format!("/v1/plugin/csi/{}", encode_path_segment(id)))).await
+        self.fetch_value(Request::get(format!("/v1/plugin/csi/{}", encode_path_segment(id)))).await
     }
 
     /// Lists CSI volumes: those whose ID begins with `prefix` and that are in use on a node. Either may be empty.
@@ -47,12 +47,12 @@ impl Client {
         plugin_id: &str,
         options: &ListOptions,
     ) -> Result<CSIVolumeListExternalResponse, ApiError> {
-        self.value(options.apply(Request::get("/v1/volumes/external").query("plugin_id", plugin_id))).await
+        self.fetch_value(options.apply(Request::get("/v1/volumes/external").query("plugin_id", plugin_id))).await
     }
 
     /// Reads a CSI volume.
     pub async fn csi_volume(&self, id: &str) -> Result<CSIVolume, ApiError> {
-        self.value(Request::get(route(id, ""))).await
+        self.fetch_value(Request::get(volume_path(id, ""))).await
     }
 
     /// Registers a volume that exists at its storage provider, or updates its registration.
@@ -66,31 +66,33 @@ impl Client {
     }
 
     async fn put_csi_volume(&self, volume: CSIVolume, operation: &str) -> Result<CSIVolumesRequest, ApiError> {
-        let request = Request::put(route(&volume.id, operation)).query("namespace", &volume.namespace);
-        self.value(request.json(&CSIVolumesRequest { volumes: vec![volume], warnings: String::new() })?).await
+        let request = Request::put(volume_path(&volume.id, operation)).query("namespace", &volume.namespace);
+        self.fetch_value(request.json(&CSIVolumesRequest { volumes: vec![volume], warnings: String::new() })?).await
     }
 
     /// Removes a volume's registration and keeps its data. `force` also drops the claims of terminal allocations.
     pub async fn deregister_csi_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
-        self.execute(Request::delete(route(id, "")).query("force", true_or_empty(force))).await
+        self.execute(Request::delete(volume_path(id, "")).query("force", true_or_empty(force))).await
     }
 
     /// Deletes a volume with its data.
     pub async fn delete_csi_volume(&self, id: &str, secrets: &SecretMap) -> Result<(), ApiError> {
-        self.execute(with_secrets(Request::delete(route(id, "/delete")), secrets)).await
+        self.execute(with_secrets(Request::delete(volume_path(id, "/delete")), secrets)).await
     }
 
     /// Releases the claims that a node's terminal allocations have on a volume. `force` does not wait for the node to
     /// confirm that it has unmounted the volume.
     pub async fn detach_csi_volume(&self, id: &str, node_id: &str, force: bool) -> Result<(), ApiError> {
-        self.execute(Request::delete(route(id, "/detach")).query("node", node_id).query("force", true_or_empty(force)))
-            .await
+        self.execute(
+            Request::delete(volume_path(id, "/detach")).query("node", node_id).query("force", true_or_empty(force)),
+        )
+        .await
     }
 
     /// Takes a snapshot of a volume.
     pub async fn create_csi_snapshot(&self, snapshot: CSISnapshot) -> Result<CSISnapshots, ApiError> {
         let body = CSISnapshots { snapshots: vec![snapshot], next_token: String::new() };
-        self.value(Request::put(SNAPSHOTS).json(&body)?).await
+        self.fetch_value(Request::put(SNAPSHOTS_PATH).json(&body)?).await
     }
 
     /// Lists the snapshots of a plugin's storage provider.
@@ -100,12 +102,16 @@ impl Client {
         secrets: &SecretMap,
         options: &ListOptions,
     ) -> Result<CSISnapshots, ApiError> {
-        self.value(with_secrets(options.apply(Request::get(SNAPSHOTS).query("plugin_id", plugin_id)), secrets)).await
+        self.fetch_value(with_secrets(
+            options.apply(Request::get(SNAPSHOTS_PATH).query("plugin_id", plugin_id)),
+            secrets,
+        ))
+        .await
     }
 
     /// Deletes a snapshot.
     pub async fn delete_csi_snapshot(&self, plugin_id: &str, id: &str, secrets: &SecretMap) -> Result<(), ApiError> {
-        let request = Request::delete(SNAPSHOTS).query("plugin_id", plugin_id).query("snapshot_id", id);
+        let request = Request::delete(SNAPSHOTS_PATH).query("plugin_id", plugin_id).query("snapshot_id", id);
         self.execute(with_secrets(request, secrets)).await
     }
 }

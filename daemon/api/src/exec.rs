@@ -70,8 +70,8 @@ impl Client {
             let token = HeaderValue::from_str(&self.token).map_err(|error| ApiError::Broken(Box::new(error)))?;
             handshake.headers_mut().insert(TOKEN_HEADER, token);
         }
-        if let Some(Ok(user)) = self.basic.as_ref().map(|basic| basic.value().parse()) {
-            handshake.headers_mut().insert(AUTHORIZATION, user);
+        if let Some(Ok(authorization)) = self.basic.as_ref().map(|basic| basic.value().parse()) {
+            handshake.headers_mut().insert(AUTHORIZATION, authorization);
         }
         let stream = self.connect(&request).await?;
         let (socket, _) = tokio_tungstenite::client_async(handshake, stream).await.map_err(to_api_error)?;

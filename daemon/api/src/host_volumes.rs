@@ -30,7 +30,7 @@ impl Client {
 
     async fn put_host_volume(&self, volume: HostVolume, path: &str) -> Result<HostVolumeRequest, ApiError> {
         let request = Request::put(path).query("namespace", &volume.namespace);
-        self.value(request.json(&HostVolumeRequest { volume: Some(volume), warnings: String::new() })?).await
+        self.fetch_value(request.json(&HostVolumeRequest { volume: Some(volume), warnings: String::new() })?).await
     }
 
     /// Deletes a host volume. `force` removes it from the state even if its node is gone.

@@ -33,7 +33,7 @@ pub(crate) fn true_or_empty(on: bool) -> &'static str {
 }
 
 impl Client {
-    pub(crate) async fn value<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
+    pub(crate) async fn fetch_value<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
         Ok(self.call(request).await?.value)
     }
 
@@ -45,6 +45,6 @@ impl Client {
 
     /// Sends a request and discards the response body.
     pub(crate) async fn execute(&self, request: Request) -> Result<(), ApiError> {
-        self.value::<IgnoredAny>(request).await.map(drop)
+        self.fetch_value::<IgnoredAny>(request).await.map(drop)
     }
 }

@@ -46,7 +46,7 @@ impl Client {
 
     /// Reads a variable; `None` if there is none at this path.
     pub async fn variable(&self, path: &str) -> Result<Option<Variable>, ApiError> {
-        match self.value(Request::get(route(path))).await {
+        match self.fetch_value(Request::get(route(path))).await {
             Err(error) if error.is_not_found() => Ok(None),
             result => result,
         }
@@ -58,7 +58,7 @@ impl Client {
         variable: &Variable,
         check_index: Option<u64>,
     ) -> Result<WriteOutcome<Variable>, ApiError> {
-        to_outcome(self.value(with_cas(Request::put(route(&variable.path)), check_index).json(variable)?).await)
+        to_outcome(self.fetch_value(with_cas(Request::put(route(&variable.path)), check_index).json(variable)?).await)
     }
 
     /// Deletes a variable; a missing one is no error.
@@ -68,7 +68,9 @@ impl Client {
 
     /// Acquires a variable's lock. The response has the lock's ID.
     pub async fn acquire_lock(&self, variable: &Variable) -> Result<WriteOutcome<Variable>, ApiError> {
-        to_outcome(self.value(Request::put(format!("{}?lock-acquire", route(&variable.path))).json(variable)?).await)
+        to_outcome(
+            self.fetch_value(Request::put(format!("{}?lock-acquire", route(&variable.path))).json(variable)?).await,
+        )
     }
 
     /// Extends a lock by its TTL; a conflict means that it was lost.

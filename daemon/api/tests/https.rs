@@ -65,15 +65,15 @@ impl Authority {
         }
     }
     /// Starts a server. If `client_ca` is set, it requires a client certificate from that CA.
-    async fn serve(&self, name: &str, clients: Option<&Self>) -> String {
+    async fn serve(&self, name: &str, client_ca: Option<&Self>) -> String {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder =
             ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions().unwrap();
-        let builder = match clients {
+        let builder = match client_ca {
             None => builder.with_no_client_auth(),
-            Some(clients) => {
+            Some(client_ca) => {
                 let mut roots = RootCertStore::empty();
-                roots.add(clients.issuer.der().clone()).unwrap();
+                roots.add(client_ca.issuer.der().clone()).unwrap();
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
                 builder.with_client_cert_verifier(verifier)
             }
@@ -130,8 +130,8 @@ fn client(address: &str, settings: &TlsSettings) -> Client {
 }
 
 async fn get_from(address: &str, settings: &TlsSettings) -> Result<String, String> {
-    let received = client(address, settings).call::<String>(Request::get("/v1/x")).await;
-    received.map(|response| response.value).map_err(|error| error.to_string())
+    let result = client(address, settings).call::<String>(Request::get("/v1/x")).await;
+    result.map(|response| response.value).map_err(|error| error.to_string())
 }
 
 #[tokio::test]
@@ -188,17 +188,20 @@ async fn presents_the_client_certificate_or_reports_that_one_is_required() {
     authority.sign("cli", &["cli.global.nomad"], Validity::Valid);
     let address = authority.serve("server", Some(&authority)).await;
     assert_eq!(get_from(&address, &authority.with_client_cert("cli")).await.unwrap(), "ok");
-    let without = get_from(&address, &authority.trusting_settings()).await.unwrap_err();
+    let missing_cert_error = get_from(&address, &authority.trusting_settings()).await.unwrap_err();
     assert!(
-        without.contains("remote error: tls: certificate required; the agent requires a client certificate from its CA: specify one with -client-cert and -client-key"),
-        "{without}"
+        missing_cert_error.contains("remote error: tls: certificate required; the agent requires a client certificate from its CA: specify one with -client-cert and -client-key"),
+        "{missing_cert_error}"
     );
     // With a certificate from another CA, the alert depends on the TLS version, but the message names the setting.
     let other_ca = Authority::new();
     other_ca.sign("cli", &["cli.global.nomad"], Validity::Valid);
     let foreign = TlsSettings { ca_cert: authority.trusting_settings().ca_cert, ..other_ca.with_client_cert("cli") };
     let foreign_cert_error = get_from(&address, &foreign).await.unwrap_err();
-    assert!(foreign_cert_error.contains("remote error: tls: ") && foreign_cert_error.contains("-client-cert"), "{foreign_cert_error}");
+    assert!(
+        foreign_cert_error.contains("remote error: tls: ") && foreign_cert_error.contains("-client-cert"),
+        "{foreign_cert_error}"
+    );
 }
 
 #[tokio::test]
@@ -221,12 +224,12 @@ async fn reports_a_mismatch_between_scheme_and_port() {
             while socket.read(&mut received).await.is_ok_and(|count| count > 0) {}
         }
     });
-    let encrypted = get_from(&format!("https://127.0.0.1:{port}"), &authority.trusting_settings()).await.unwrap_err();
+    let https_error = get_from(&format!("https://127.0.0.1:{port}"), &authority.trusting_settings()).await.unwrap_err();
     let expected = "http: server gave HTTP response to HTTPS client; the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR";
-    assert!(encrypted.contains(expected), "{encrypted}");
-    let plain = get_from(&format!("http://127.0.0.1:{port}"), &authority.trusting_settings()).await.unwrap_err();
+    assert!(https_error.contains(expected), "{https_error}");
+    let http_error = get_from(&format!("http://127.0.0.1:{port}"), &authority.trusting_settings()).await.unwrap_err();
     assert_eq!(
-        plain,
+        http_error,
         "Unexpected response code: 400 (Client sent an HTTP request to an HTTPS server.); use https:// in -address or NOMAD_ADDR"
     );
 }

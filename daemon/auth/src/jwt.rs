@@ -24,8 +24,7 @@ struct Discovery {
 #[derive(Deserialize)]
 struct KeySet {
     /// Parsed one by one, so that a key of an unknown type does not hide the others.
-    #[serde(rename = "keys")]
-    candidate_keys: Vec<Value>,
+    keys: Vec<Value>,
 }
 
 /// Verifies a token's signature, algorithm, times, issuer and audience, and returns its claims.
@@ -127,7 +126,7 @@ async fn candidate_keys(config: &AclAuthMethodConfig, header: &Header) -> Result
     } else {
         http::Client::new([&config.jwks_ca_cert])?.get_json(&config.jwks_url).await?
     };
-    let keys = set.candidate_keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
+    let keys = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
     let matching = keys.filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
     Ok(matching
         .filter_map(|key| DecodingKey::from_jwk(&key).ok())

@@ -147,7 +147,9 @@ mod tests {
         let (key, value) =
             (DataKey::KvTree { prefix: "app".into() }, Some(Arc::new(DataValue { entries, ..DataValue::default() })));
         assert!(matches!(authorize(Some(&acl("")), &key, value.clone()), ReadOutcome::Denied(_)));
-        let rules = acl("kv \"app/*\" { policy = \"read\" }\nkv \"app/hidden\" { policy = \"deny\" }");
-        assert!(matches!(authorize(Some(&rules), &key, value), ReadOutcome::Value(value) if value.entries.len() == 1));
+        let partial_acl = acl("kv \"app/*\" { policy = \"read\" }\nkv \"app/hidden\" { policy = \"deny\" }");
+        assert!(
+            matches!(authorize(Some(&partial_acl), &key, value), ReadOutcome::Value(value) if value.entries.len() == 1)
+        );
     }
 }

@@ -146,8 +146,8 @@ impl Client {
     /// Restarts the running tasks of an allocation, or one task. Returns when the old processes have exited, as
     /// `restart_all` does.
     pub async fn restart(&self, id: AllocationId, task: Option<&str>) -> Result<(), RequestError> {
-        let scope = task.map_or(RestartRequest::RunningTasks, |task| RestartRequest::Task(task.into()));
-        self.request(id, |reply| RunnerMessage::RestartRequest(scope, reply), RequestError::ShouldNotRun).await
+        let request = task.map_or(RestartRequest::RunningTasks, |task| RestartRequest::Task(task.into()));
+        self.request(id, |reply| RunnerMessage::RestartRequest(request, reply), RequestError::ShouldNotRun).await
     }
 
     /// Restarts all tasks of an allocation in lifecycle order, including finished ones.
@@ -173,8 +173,8 @@ impl Client {
     fn not_running_error(&self, id: AllocationId, task: Option<&str>) -> Result<RequestError, RequestError> {
         let shared = self.0.shared_alloc(id)?;
         let view = shared.lock();
-        let group = view.group().map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
-        let addressed = group.iter().filter(|candidate| task.is_none_or(|task| task == &*candidate.name));
+        let tasks = view.job_and_group().map(|(_, tasks)| tasks.tasks.as_slice()).unwrap_or_default();
+        let addressed = tasks.iter().filter(|candidate| task.is_none_or(|task| task == &*candidate.name));
         let message = RequestError::NotRunning.to_string();
         let errors: Vec<_> = addressed.map(|candidate| (candidate.name.to_string(), message.clone())).collect();
         Ok(match (errors.is_empty(), task) {
@@ -258,11 +258,11 @@ impl Inner {
         self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn deleted(&self) -> MutexGuard<'_, Vec<Arc<SharedAlloc>>> {
+    fn lock_deleted(&self) -> MutexGuard<'_, Vec<Arc<SharedAlloc>>> {
         self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn never_started(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
+    fn lock_never_started(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
         self.never_started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -283,7 +283,7 @@ impl Inner {
         let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
         let mut limited = Vec::new();
         for shared in allocations.into_iter().filter(|shared| !shared.runner.is_closed()) {
-            let limit = shared.lock().group().and_then(|(_, group)| group.disconnect_rules().stop_after);
+            let limit = shared.lock().job_and_group().and_then(|(_, group)| group.disconnect_rules().stop_after);
             if let Some(limit) = limit {
                 limited.push((shared, limit.to_std()));
             }

@@ -93,8 +93,8 @@ async fn run_volume_request(context: Arc<Context>, id: [u8; 16], operation: Box<
     let request_id = Bytes(id.to_vec());
     let result =
         NodeVolumeResult { node_id: context.identity.id, secret: context.identity.secret, request_id, outcome, error };
-    let sent = call::<_, Acknowledged>(&*context.connection, Method::NodeVolumeResult, &result);
-    if !matches!(tokio::time::timeout(RESULT_TIMEOUT, sent).await, Ok(Ok(_))) {
+    let send = call::<_, Acknowledged>(&*context.connection, Method::NodeVolumeResult, &result);
+    if !matches!(tokio::time::timeout(RESULT_TIMEOUT, send).await, Ok(Ok(_))) {
         tracing::warn!("the result of a volume operation did not reach the server");
     }
 }

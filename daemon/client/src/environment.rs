@@ -248,14 +248,14 @@ fn builtin_variables(inputs: &EnvironmentInputs<'_>) -> BTreeMap<String, String>
         // Set even without reserved cores, as scripts under `set -u` expect.
         variables.insert("NOMAD_CPU_CORES".to_owned(), core_list(&task_resources.cpu.reserved_cores));
     }
-    let mapped = port_map(&Value::Object(task.config.clone()));
+    let mapped_ports = port_map(&Value::Object(task.config.clone()));
     for (name, allocated) in &resources.tasks {
         for network in &allocated.networks {
-            add_task_network_variables(&mut variables, task.name == *name, name, network, &mapped);
+            add_task_network_variables(&mut variables, task.name == *name, name, network, &mapped_ports);
         }
     }
     // A group with its own network maps its ports itself.
-    let container_ports = if has_own_network(group) { BTreeMap::new() } else { mapped };
+    let container_ports = if has_own_network(group) { BTreeMap::new() } else { mapped_ports };
     for port in &resources.shared.ports {
         let mut port = port.clone();
         port.to = container_ports.get(port.label.as_str()).copied().unwrap_or(port.to);
@@ -271,7 +271,7 @@ fn builtin_variables(inputs: &EnvironmentInputs<'_>) -> BTreeMap<String, String>
 fn add_port_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping) {
     let PortMapping { host_ip, label, to, value } = port;
     let inner_port = if *to > 0 { *to } else { *value };
-    let address = |port: i64| host_port(host_ip, port);
+    let address = |port: i64| format_address(host_ip, port);
     for (prefix, text) in [
         ("NOMAD_IP_", host_ip.to_string()),
         ("NOMAD_PORT_", inner_port.to_string()),
@@ -300,14 +300,14 @@ fn add_alloc_network_variables(
     for (prefix, text) in [
         ("NOMAD_ALLOC_INTERFACE_", interface_name.clone()),
         ("NOMAD_ALLOC_IP_", address.clone()),
-        ("NOMAD_ALLOC_ADDR_", host_port(address, inner_port)),
+        ("NOMAD_ALLOC_ADDR_", format_address(address, inner_port)),
     ] {
         variables.insert(sanitize_name(&format!("{prefix}{}", port.label)), text);
     }
 }
 
 /// Formats `ip:port`.
-fn host_port(ip: &str, port: i64) -> String {
+fn format_address(ip: &str, port: i64) -> String {
     if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 

@@ -41,8 +41,8 @@ impl Client {
     /// The command of a task's action in the allocation's version of the job, for [`Self::exec`].
     pub fn action(&self, id: AllocationId, task: &str, name: &str) -> Result<Vec<String>, ExecError> {
         let assigned = self.allocation(id).ok_or(ExecError::UnknownAllocation(id))?;
-        let definition = find_task(&assigned, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
-        let action = definition.actions.iter().find(|action| action.name == name);
+        let task_spec = find_task(&assigned, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
+        let action = task_spec.actions.iter().find(|action| action.name == name);
         let action =
             action.ok_or_else(|| ExecError::UnknownAction { action: name.to_owned(), task: task.to_owned() })?;
         Ok([&action.command].into_iter().chain(action.args.iter().flatten()).cloned().collect())

@@ -109,7 +109,7 @@ fn set_attribute(node: &mut Node, name: &str, value: impl ToString) {
 
 /// The trimmed text of a small kernel file, or "" if it cannot be read.
 fn read_trimmed(path: &str) -> String {
-    std::fs::read_to_string(path).map(|error_message| error_message.trim().to_owned()).unwrap_or_default()
+    std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]

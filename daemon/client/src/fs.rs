@@ -203,7 +203,7 @@ impl Client {
 impl AllocationFiles {
     fn task_names(&self) -> Vec<String> {
         let view = self.shared.lock();
-        let group = view.group();
+        let group = view.job_and_group();
         group.map(|(_, group)| group.tasks.iter().map(|task| task.name.to_string()).collect()).unwrap_or_default()
     }
     fn root(&self) -> confined::ConfinedRoot {

@@ -62,7 +62,7 @@ pub fn gc_reason(config: &GcConfig, usage: NodeUsage) -> Option<GcReason> {
 
 /// Whether an allocation's files are kept for its replacement. The reschedule delay grows with each failure.
 fn is_needed_by_replacement(view: &AllocView, now: Time) -> bool {
-    let policy = view.group().and_then(|(_, group)| group.reschedule_policy.as_ref());
+    let policy = view.job_and_group().and_then(|(_, group)| group.reschedule_policy.as_ref());
     let policy = policy.filter(|_| view.client_state.client_status == ClientStatus::Failed);
     let reschedule_delay = policy.map_or(Duration(0), |policy| policy.delay.max(policy.max_delay));
     view.has_recently_retained_disk(
@@ -75,7 +75,7 @@ fn is_needed_by_replacement(view: &AllocView, now: Time) -> bool {
 /// Like `is_needed_by_replacement`, before the servers know that the allocation is terminal. Until then no replacement
 /// can be placed, so there is no time limit.
 fn will_be_needed_by_replacement(view: &AllocView) -> bool {
-    view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_sticky_or_migrated())
+    view.job_and_group().is_some_and(|(_, group)| group.ephemeral_disk.is_sticky_or_migrated())
 }
 
 /// Runs garbage collection at its interval.
@@ -92,12 +92,15 @@ pub async fn gc_loop(inner: Arc<Inner>) {
 
 async fn collect(inner: &Arc<Inner>) {
     loop {
-        let allocations = inner.lock_allocations().len();
+        let allocation_count = inner.lock_allocations().len();
         let alloc_dir = inner.context.config.alloc_dir.clone();
         let disk = inner.context.pool.run(move || stats::disk_stats(&alloc_dir, "", "")).await.ok().flatten();
         let disk = disk.unwrap_or_default();
-        let usage =
-            NodeUsage { disk_percent: disk.used_percent, inodes_percent: disk.inodes_used_percent, allocations };
+        let usage = NodeUsage {
+            disk_percent: disk.used_percent,
+            inodes_percent: disk.inodes_used_percent,
+            allocations: allocation_count,
+        };
         let Some(reason) = gc_reason(&inner.context.config.gc, usage) else { return };
         let collectable = inner.collectable_allocations();
         if !collectable.is_empty() {

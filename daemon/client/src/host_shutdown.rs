@@ -35,7 +35,7 @@ impl Client {
             suspend_all(&phase).await;
         }
         let all_reported = async {
-            while inner.context.updates.queued() > 0 {
+            while inner.context.updates.queued_count() > 0 {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

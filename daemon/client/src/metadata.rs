@@ -54,7 +54,7 @@ pub struct Metadata {
     /// The dynamic changes.
     pub dynamic: MetadataChanges,
     /// The static metadata from the configuration.
-    pub configured_meta: BTreeMap<Text, Text>,
+    pub configured: BTreeMap<Text, Text>,
 }
 
 /// The dynamic metadata, and the trigger for registering the node again.
@@ -122,7 +122,7 @@ impl DynamicMetadata {
 
 fn build_metadata(config: &ClientConfig, changes: &MetadataChanges) -> Metadata {
     let configured = configured_meta(config);
-    Metadata { effective: overlay(configured.clone(), changes), dynamic: changes.clone(), configured_meta: configured }
+    Metadata { effective: overlay(configured.clone(), changes), dynamic: changes.clone(), configured }
 }
 
 fn configured_meta(config: &ClientConfig) -> BTreeMap<Text, Text> {

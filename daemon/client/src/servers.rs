@@ -46,7 +46,7 @@ struct Inner {
     /// Whether the server responded to the last refresh.
     responding: watch::Sender<bool>,
     /// Triggers an immediate refresh.
-    refresh: tokio::sync::Notify,
+    refresh_now: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +80,8 @@ impl ServerList {
         let region = region.to_owned();
         let tasks = runtime.tasks.clone();
         let (changes, responding) = (watch::Sender::new(0), watch::Sender::new(false));
-        let inner = Inner { dial, runtime, region, state, changes, responding, refresh: tokio::sync::Notify::new() };
+        let inner =
+            Inner { dial, runtime, region, state, changes, responding, refresh_now: tokio::sync::Notify::new() };
         let servers = Self(Arc::new(inner));
         tasks.spawn(TaskKind::ClientLoop, servers.clone().refresh_loop());
         servers
@@ -104,7 +105,7 @@ impl ServerList {
             list.set_by_operator = true;
         }
         self.notify_changed();
-        self.0.refresh.notify_one();
+        self.0.refresh_now.notify_one();
     }
 
     /// Replaces the list with those of `servers` that respond. If none does, it stays unchanged: a mistyped address
@@ -148,7 +149,7 @@ impl ServerList {
             list.known.truncate(MAX_SERVERS);
         }
         self.notify_changed();
-        self.0.refresh.notify_one();
+        self.0.refresh_now.notify_one();
     }
 
     /// Puts unknown servers that were discovered from other hosts first. The configured ones stay.
@@ -164,7 +165,7 @@ impl ServerList {
             list.known.truncate(MAX_SERVERS);
         }
         self.notify_changed();
-        self.0.refresh.notify_one();
+        self.0.refresh_now.notify_one();
     }
 
     /// Watches whether the server in use responds.
@@ -193,7 +194,7 @@ impl ServerList {
         }
         tracing::debug!(%address, "a server failed; switching to the next one");
         self.notify_changed();
-        self.0.refresh.notify_one();
+        self.0.refresh_now.notify_one();
     }
 
     fn notify_changed(&self) {
@@ -255,7 +256,7 @@ impl ServerList {
                 }
             }
             let interval = interval + self.0.runtime.seeds.jitter(interval / 4);
-            let refresh_requested = self.0.refresh.notified();
+            let refresh_requested = self.0.refresh_now.notified();
             tokio::select! {
                 () = tokio::time::sleep(interval) => {}
                 // Limits the rate of refreshes.

@@ -120,7 +120,11 @@ impl Client {
             vaults,
             consul,
         }));
-        let task_ids = stored.iter().flat_map(|allocation| { let tasks = context.store.tasks_with_executors(allocation.id()).into_iter(); tasks.map(|task| TaskHandleId::new(allocation.id().to_string(), task)) }); let task_ids: Vec<TaskHandleId> = task_ids.collect();
+        let task_ids = stored.iter().flat_map(|allocation| {
+            let tasks = context.store.tasks_with_executors(allocation.id()).into_iter();
+            tasks.map(|task| TaskHandleId::new(allocation.id().to_string(), task))
+        });
+        let task_ids: Vec<TaskHandleId> = task_ids.collect();
         let sweep_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
         // interrupts it, the next agent finishes it.
@@ -133,7 +137,9 @@ impl Client {
         let contact = Contact::resume(context.store.contact()?);
         let inner = Arc::new(Inner::new(context, contact, lock));
         let stored_ids: BTreeSet<String> = stored.iter().map(|allocation| allocation.id().to_string()).collect();
-        for allocation in stored { inner.restore(allocation).await; }
+        for allocation in stored {
+            inner.restore(allocation).await;
+        }
         inner.context.supervisor.remove_orphans(&inner.context.identity.id.to_string(), &stored_ids).await;
         let tasks = &inner.context.runtime.tasks;
         // List the networks before new ones exist, and tear them down in the background, because plugins can hang.

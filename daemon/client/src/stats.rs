@@ -44,7 +44,7 @@ pub fn disk_stats(path: &Path, device: &str, mountpoint: &str) -> Option<HostDis
 }
 
 fn mounted_disk_stats(mounts: &str) -> Vec<HostDiskStats> {
-    let mut disk_list = Vec::new();
+    let mut disks = Vec::new();
     let mounts = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ');
         let (device, mount_point, kind) = (fields.next()?, fields.next()?, fields.next()?);
@@ -52,12 +52,12 @@ fn mounted_disk_stats(mounts: &str) -> Vec<HostDiskStats> {
         (device.starts_with("/dev/") || kind == "zfs").then_some((device, mount_point))
     });
     for (device, mount_point) in mounts {
-        if disk_list.iter().any(|stats: &HostDiskStats| stats.device == device) {
+        if disks.iter().any(|stats: &HostDiskStats| stats.device == device) {
             continue;
         }
-        disk_list.extend(disk_stats(Path::new(&mount_point.replace("\\040", " ")), device, mount_point));
+        disks.extend(disk_stats(Path::new(&mount_point.replace("\\040", " ")), device, mount_point));
     }
-    disk_list
+    disks
 }
 
 impl Client {
@@ -141,7 +141,7 @@ fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duratio
         }
     };
     let to_strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    let memory = if current.measured_controllers.contains(&Controller::Memory) {
+    let measured_memory = if current.measured_controllers.contains(&Controller::Memory) {
         to_strings(&["RSS", "Cache", "Swap", "Usage", "Max Usage", "Kernel Usage"])
     } else {
         to_strings(&["RSS"])
@@ -161,7 +161,7 @@ fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duratio
             cache: current.cache,
             kernel_usage: current.kernel,
             max_usage: current.max_usage,
-            measured: memory,
+            measured: measured_memory,
             rss: current.rss,
             swap: current.swap,
             usage: current.usage,

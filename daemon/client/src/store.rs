@@ -33,7 +33,7 @@ const CONTACT_FILE: &str = "contact";
 api_struct! {
     /// When a server last responded.
     pub struct StoredContact {
-        pub current_boot_id: String = "Boot",
+        pub boot_id: String = "Boot",
         /// The time since that boot.
         pub last_response: Duration = "Heard",
     }
@@ -56,7 +56,7 @@ pub struct HookKey {
 /// The client's state directory. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Store {
-    root: PathBuf,
+    allocations_dir: PathBuf,
     state_dir: PathBuf,
 }
 
@@ -121,14 +121,14 @@ impl StoredAllocation {
 impl Store {
     /// Opens the state in a directory.
     pub fn open(state_dir: &Path) -> Result<Self, StoreError> {
-        let root = state_dir.join("allocations");
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&root);
-        created.map_err(io_error("create", &root))?;
-        Ok(Self { root, state_dir: state_dir.to_owned() })
+        let allocations_dir = state_dir.join("allocations");
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&allocations_dir);
+        created.map_err(io_error("create", &allocations_dir))?;
+        Ok(Self { allocations_dir, state_dir: state_dir.to_owned() })
     }
 
     fn allocation_dir(&self, id: AllocationId) -> PathBuf {
-        self.root.join(id.to_string())
+        self.allocations_dir.join(id.to_string())
     }
 
     /// The state directory of a task's executor.
@@ -204,15 +204,15 @@ impl Store {
         write(
             &self.state_dir,
             CONTACT_FILE,
-            &StoredContact { current_boot_id: current_boot_id(), last_response },
+            &StoredContact { boot_id: current_boot_id(), last_response },
             Durability::Unsynced,
         )
     }
 
     /// When a server last responded, unless the host has rebooted since.
     pub fn contact(&self) -> Result<Option<std::time::Duration>, StoreError> {
-        let stored = read::<StoredContact>(&self.state_dir, CONTACT_FILE)?
-            .filter(|stored| stored.current_boot_id == current_boot_id());
+        let stored =
+            read::<StoredContact>(&self.state_dir, CONTACT_FILE)?.filter(|stored| stored.boot_id == current_boot_id());
         Ok(stored.map(|stored| stored.last_response.to_std()))
     }
 
@@ -224,7 +224,7 @@ impl Store {
     /// Whether this state is older than a directory. False if that is undecidable, as within one clock tick.
     pub fn is_older_than(&self, directory: &Path) -> bool {
         let created_at = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.created());
-        matches!((created_at(&self.root), created_at(directory)), (Ok(state_created), Ok(directory_created)) if state_created < directory_created)
+        matches!((created_at(&self.allocations_dir), created_at(directory)), (Ok(state_created), Ok(directory_created)) if state_created < directory_created)
     }
 
     /// Removes an allocation's state. The assignment goes first, so that the next agent does not start it again after
@@ -248,7 +248,7 @@ impl Store {
     /// Reads all allocations. After a reboot, those that were not terminal are suspended, as after a graceful shutdown.
     pub fn restore(&self) -> Result<Vec<StoredAllocation>, StoreError> {
         let (mut stored, mut jobs) = (Vec::new(), BTreeMap::new());
-        for entry in fs::read_dir(&self.root).map_err(io_error("read", &self.root))?.flatten() {
+        for entry in fs::read_dir(&self.allocations_dir).map_err(io_error("read", &self.allocations_dir))?.flatten() {
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocationId>().ok()) else {
                 continue;
             };
@@ -278,7 +278,8 @@ impl Store {
 
     /// The boot ID is written last, so that an interrupted agent detects the reboot again.
     fn persist_boot_id(&self, boot_id: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
-        for allocation in stored { if let StoredAllocation::Intact(assigned, progress) = allocation {
+        for allocation in stored {
+            if let StoredAllocation::Intact(assigned, progress) = allocation {
                 self.put_progress(assigned.allocation.id, progress)?;
             }
         }
@@ -451,7 +452,7 @@ mod tests {
         let last_response = std::time::Duration::from_millis(1_234);
         store.put_contact(last_response).unwrap();
         assert_eq!(Store::open(dir.path()).unwrap().contact().unwrap(), Some(last_response));
-        let before = StoredContact { current_boot_id: "another".to_owned(), last_response: Duration::from_secs(1) };
+        let before = StoredContact { boot_id: "another".to_owned(), last_response: Duration::from_secs(1) };
         write(dir.path(), CONTACT_FILE, &before, Durability::Unsynced).unwrap();
         assert_eq!(store.contact().unwrap(), None);
     }

@@ -53,14 +53,14 @@ pub async fn wait_until_displaced(inner: &Inner) {
 
 /// Registers the node and sends heartbeats. Registers again when a server does not know the node.
 pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
-    let mut changed = inner.context.metadata.registration_requests();
+    let mut registration_requests = inner.context.metadata.registration_requests();
     // Constraints use cloud attributes to exclude nodes, so these get a moment to arrive before the node is
     // schedulable.
     let cloud_fingerprint = fingerprint::cloud(Arc::clone(&inner.context));
     let cloud_fingerprint = inner.context.runtime.tasks.spawn(TaskKind::Background, cloud_fingerprint);
     drop(tokio::time::timeout(CLOUD_FINGERPRINT_TIMEOUT, cloud_fingerprint).await);
     loop {
-        changed.mark_unchanged();
+        registration_requests.mark_unchanged();
         let mut ttl = register(&inner, &*connection).await;
         inner.registrations.send_modify(|count| *count += 1);
         let mut failures = 0_u32;
@@ -71,7 +71,7 @@ pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) 
             let delay = delay + inner.context.runtime.seeds.jitter(delay / 8);
             // A change of the fingerprint leads to a new registration.
             tokio::select! {
-                _ = changed.changed() => break,
+                _ = registration_requests.changed() => break,
                 () = inner.heartbeat_now.notified() => {}
                 () = tokio::time::sleep(delay) => {}
             }

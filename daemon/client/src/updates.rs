@@ -32,7 +32,7 @@ pub enum Urgency {
 /// The queue of updates.
 #[derive(Debug, Default)]
 pub struct UpdateQueue {
-    queued: Mutex<QueueState>,
+    state: Mutex<QueueState>,
     changed: Notify,
 }
 
@@ -64,7 +64,7 @@ fn encoded_size(update: &AllocationUpdate) -> usize {
 
 impl UpdateQueue {
     fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues the newest state of an allocation.
@@ -97,7 +97,11 @@ impl UpdateQueue {
         let mut deadline = None;
         loop {
             let changed = self.changed.notified();
-            let (has_updates, urgent) = { let state = self.lock(); (!state.order.is_empty(), state.urgent) }; if has_updates && !urgent && deadline.is_none() {
+            let (has_updates, urgent) = {
+                let state = self.lock();
+                (!state.order.is_empty(), state.urgent)
+            };
+            if has_updates && !urgent && deadline.is_none() {
                 deadline = Some(tokio::time::Instant::now() + BATCH_DELAY);
             }
             let is_due = deadline.is_some_and(|flush_at| flush_at <= tokio::time::Instant::now());
@@ -165,7 +169,7 @@ impl UpdateQueue {
     }
 
     /// The number of queued updates.
-    pub fn queued(&self) -> usize {
+    pub fn queued_count(&self) -> usize {
         self.lock().updates.len()
     }
 }
@@ -197,7 +201,7 @@ mod tests {
         updates.retry();
         assert_eq!(updates.next_batch().await.updates, [update(1, ClientStatus::Running)]);
         updates.acknowledge(&second);
-        assert_eq!(updates.queued(), 0);
+        assert_eq!(updates.queued_count(), 0);
     }
 
     #[tokio::test]
@@ -210,7 +214,7 @@ mod tests {
             updates.put(AllocationUpdate { task_states, ..update(id, ClientStatus::Failed) }, Urgency::Immediate);
         }
         let mut counts = Vec::new();
-        while updates.queued() > 0 {
+        while updates.queued_count() > 0 {
             let batch = updates.next_batch().await;
             updates.acknowledge(&batch);
             counts.push(batch.updates.len());

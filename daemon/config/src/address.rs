@@ -32,7 +32,7 @@ pub struct Interfaces(pub Vec<Interface>);
 struct InterfaceAddress<'a> {
     interface: &'a Interface,
     address: IpAddr,
-    prefix: u8,
+    prefix_len: u8,
 }
 
 /// The maximum length of an address or template.
@@ -45,9 +45,16 @@ impl InterfaceAddress<'_> {
     /// lowest one is chosen, which is stable across restarts.
     fn rank(&self) -> (bool, bool, bool, Option<IpAddr>, u8, Option<IpAddr>) {
         let is_routable = is_private(self.address) || is_public(self.address);
-        let device = self.interface.addresses.first().map(|(address, _)| *address);
+        let first_interface_address = self.interface.addresses.first().map(|(address, _)| *address);
         let ipv6_address = Some(self.address).filter(IpAddr::is_ipv6);
-        (!self.interface.default_route, !is_routable, ipv6_address.is_some(), device, self.prefix, ipv6_address)
+        (
+            !self.interface.default_route,
+            !is_routable,
+            ipv6_address.is_some(),
+            first_interface_address,
+            self.prefix_len,
+            ipv6_address,
+        )
     }
 }
 
@@ -56,10 +63,10 @@ impl Interfaces {
         self.0
             .iter()
             .flat_map(|interface| {
-                interface.addresses.iter().map(move |&(address, prefix)| InterfaceAddress {
+                interface.addresses.iter().map(move |&(address, prefix_len)| InterfaceAddress {
                     interface,
                     address,
-                    prefix,
+                    prefix_len,
                 })
             })
             .collect()
@@ -75,7 +82,8 @@ impl Interfaces {
             let is_usable = is_bound_family && (is_private(*address) || is_public(*address));
             interface.up && !interface.loopback && is_external && is_usable
         });
-        usable.sort_by_key(|item| (!is_private(item.address), item.rank())); usable.first().map(|item| item.address)
+        usable.sort_by_key(|item| (!is_private(item.address), item.rank()));
+        usable.first().map(|item| item.address)
     }
 }
 
@@ -152,8 +160,7 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
         match name.as_str() {
             "GetAllInterfaces" => selected = Some(all_addresses()),
             "GetDefaultInterfaces" => {
-                selected =
-                    Some(all_addresses().into_iter().filter(|item| item.interface.default_route).collect())
+                selected = Some(all_addresses().into_iter().filter(|item| item.interface.default_route).collect())
             }
             "GetPrivateInterfaces" => {
                 selected = Some(all_addresses().into_iter().filter(|item| is_private(item.address)).collect())
@@ -187,8 +194,7 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                     all_addresses().into_iter().filter(|item| item.interface.name == interface_name).collect();
                 candidates.sort_by_key(InterfaceAddress::rank);
                 let count = if name == "GetInterfaceIP" { 1 } else { candidates.len() };
-                output =
-                    Some(candidates.into_iter().take(count).map(|item| item.address.to_string()).collect());
+                output = Some(candidates.into_iter().take(count).map(|item| item.address.to_string()).collect());
             }
             "include" | "exclude" => {
                 let (attribute, value) = (argument(0)?.to_ascii_lowercase(), argument(1)?.to_owned());
@@ -210,7 +216,7 @@ fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, 
                     "default" => list.sort_by_key(|item| (!item.interface.default_route, item.address)),
                     "name" => list.sort_by(|a, b| a.interface.name.cmp(&b.interface.name)),
                     "address" => list.sort_by_key(|item| item.address),
-                    "size" => list.sort_by_key(|item| item.prefix),
+                    "size" => list.sort_by_key(|item| item.prefix_len),
                     "private" => list.sort_by_key(|item| !is_private(item.address)),
                     "type" => list.sort_by_key(|item| item.address.is_ipv6()),
                     other => {
@@ -289,7 +295,7 @@ fn attribute_value(item: &InterfaceAddress<'_>, attribute: &str) -> Result<Strin
     match attribute {
         "address" => Ok(item.address.to_string()),
         "name" => Ok(item.interface.name.clone()),
-        "size" => Ok(item.prefix.to_string()),
+        "size" => Ok(item.prefix_len.to_string()),
         "type" => Ok(if item.address.is_ipv6() { "IPv6" } else { "IPv4" }.to_owned()),
         other => Err(format!("unknown attribute {other:?}; use address, name, size or type")),
     }
@@ -329,7 +335,7 @@ fn matches_selector(item: &InterfaceAddress<'_>, attribute: &str, selector_value
             "6890" => !is_public(item.address),
             other => return Err(format!("rfc must be 1918 or 6890, not {other:?}")),
         },
-        "size" => item.prefix.to_string() == selector_value,
+        "size" => item.prefix_len.to_string() == selector_value,
         other => {
             return Err(format!("unknown selector {other:?}; use name, type, address, network, flags, rfc or size"));
         }

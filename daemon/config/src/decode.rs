@@ -165,8 +165,7 @@ impl Decoder {
         u16::try_from(self.integer(block, key, i64::from(default), 0..=MAX_PORT)).unwrap_or(default)
     }
     fn check_one_of(&mut self, block: Block<'_>, key: &str, allowed: &[&str]) {
-        if let Some(text) =
-            block.text(key).filter(|text| !allowed.iter().any(|value| value.eq_ignore_ascii_case(text)))
+        if let Some(text) = block.text(key).filter(|text| !allowed.iter().any(|value| value.eq_ignore_ascii_case(text)))
         {
             self.error(block.position(key), format!("{key:?} must be one of {}, not {text:?}", allowed.join(", ")));
         }

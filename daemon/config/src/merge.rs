@@ -38,9 +38,9 @@ pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static 
 }
 
 fn check_value(key_path: &str, entry: &mut Entry, key: &'static Key, diagnostics: &mut Diagnostics) {
-    let earlier_problems = diagnostics.problems.len();
+    let problems_before = diagnostics.problems.len();
     convert(key_path, entry, key.1, diagnostics);
-    if diagnostics.problems.len() > earlier_problems {
+    if diagnostics.problems.len() > problems_before {
         return;
     }
     match key.2 {

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use super::*;
 
 fn interfaces() -> Interfaces {
-    let interface = |name: &str, address: &str, prefix, default_route, loopback| Interface {
+    let interface = |name: &str, address: &str, prefix_len, default_route, loopback| Interface {
         name: name.into(),
-        addresses: vec![(address.parse().unwrap(), prefix)],
+        addresses: vec![(address.parse().unwrap(), prefix_len)],
         default_route,
         up: true,
         loopback,
@@ -234,8 +234,8 @@ fn resolves_address_templates() {
             address::resolve(template, &interfaces()).unwrap().iter().map(ToString::to_string).collect();
         assert_eq!(addresses.join(" "), expected, "{template}");
     }
-    let pattern = "{{ GetAllInterfaces | include \"name\" \"(\" }}";
-    for bad in ["{{ GetNothing }}", "{{ GetPrivateIP", "host name", "{{ include \"a\" \"b\" }}", pattern] {
+    let invalid_regex = "{{ GetAllInterfaces | include \"name\" \"(\" }}";
+    for bad in ["{{ GetNothing }}", "{{ GetPrivateIP", "host name", "{{ include \"a\" \"b\" }}", invalid_regex] {
         assert!(address::resolve(bad, &interfaces()).is_err(), "{bad}");
     }
 }
@@ -250,7 +250,8 @@ fn a_floating_ip_is_not_chosen_as_the_host_address() {
         ([("fd00::9", 128), ("fe80::1", 64), ("169.254.0.1", 16)], "fd00::9"),
     ] {
         let mut interfaces = interfaces();
-        interfaces.0[1].addresses = addresses.map(|(address, prefix)| (address.parse().unwrap(), prefix)).to_vec();
+        interfaces.0[1].addresses =
+            addresses.map(|(address, prefix_len)| (address.parse().unwrap(), prefix_len)).to_vec();
         let expected: IpAddr = expected.parse().unwrap();
         assert_eq!(interfaces.advertise_address(None), Some(expected));
         for template in ["{{ GetPrivateIP }}", "{{ GetInterfaceIP \"eth0\" }}"] {

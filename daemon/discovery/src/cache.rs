@@ -89,7 +89,7 @@ impl Cache {
 
     /// Reads a key on behalf of a task.
     pub fn watch(&self, key: DataKey) -> Watch {
-        let mut entries = self.0.entries();
+        let mut entries = self.0.lock_entries();
         let entry = entries.entry(Arc::new(key)).or_insert_with_key(|key| self.subscribe(key));
         entry.on_demand = false;
         entry.reader()
@@ -97,7 +97,7 @@ impl Cache {
 
     /// Reads a key on behalf of a DNS or HTTP caller. At the limit, the key that has been idle longest is evicted.
     pub fn watch_on_demand(&self, key: DataKey) -> Result<Watch, CacheFull> {
-        let mut entries = self.0.entries();
+        let mut entries = self.0.lock_entries();
         if let Some(entry) = entries.get_mut(&key) {
             return Ok(entry.reader());
         }
@@ -129,12 +129,12 @@ impl Cache {
 
 impl fmt::Debug for Cache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cache").field("keys", &self.0.entries().len()).finish()
+        f.debug_struct("Cache").field("keys", &self.0.lock_entries().len()).finish()
     }
 }
 
 impl Inner {
-    fn entries(&self) -> MutexGuard<'_, HashMap<Arc<DataKey>, Entry>> {
+    fn lock_entries(&self) -> MutexGuard<'_, HashMap<Arc<DataKey>, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -211,7 +211,7 @@ async fn expire_when_idle(cache: Weak<Inner>, key: Arc<DataKey>) {
     loop {
         tokio::time::sleep(LINGER / 2).await;
         let Some(cache) = cache.upgrade() else { return };
-        let mut entries = cache.entries();
+        let mut entries = cache.lock_entries();
         let Some(entry) = entries.get_mut(&key) else { return };
         if entry.sender.receiver_count() > 0 {
             entry.last_used = Instant::now();

@@ -19,7 +19,7 @@ use crate::consul::{self, Api};
 use crate::dns::{Caller, Forwarder, Responder, transport};
 
 /// The number of retries when the port that the kernel chose for TCP is in use for UDP.
-const EPHEMERAL_ATTEMPTS: usize = 8;
+const EPHEMERAL_PORT_RETRIES: usize = 8;
 /// The delay after `accept` fails, as it does while the agent is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -119,17 +119,17 @@ impl Listeners {
 
     /// Closes the listeners on these ports until the agent restarts, and returns when the ports are free.
     pub async fn release(&self, ports: &[u16]) {
-        let affected = |listener: &BoundListener| ports.contains(&listener.address.port());
+        let is_affected = |listener: &BoundListener| ports.contains(&listener.address.port());
         let closing: Vec<Tasks> = {
             let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
-            bound.iter().filter(|listener| affected(listener)).map(|listener| listener.tasks.clone()).collect()
+            bound.iter().filter(|listener| is_affected(listener)).map(|listener| listener.tasks.clone()).collect()
         };
         // The entries stay until the sockets are closed, so that a second task of the job waits as well.
         for tasks in closing {
             tasks.shutdown().await;
         }
         let mut bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
-        for BoundListener { service, address, .. } in bound.extract_if(.., |listener| affected(listener)) {
+        for BoundListener { service, address, .. } in bound.extract_if(.., |listener| is_affected(listener)) {
             let key = service.config_key();
             tracing::warn!("{service} is no longer served on {address}: a job uses that port. Move it with {key}");
         }
@@ -173,7 +173,7 @@ impl Listeners {
             let address = tcp.local_addr()?;
             Ok((tcp, UdpSocket::from_std(bind_socket(address, SocketType::DGRAM, peers)?.into())?, address))
         };
-        let retries = if address.port() == 0 { EPHEMERAL_ATTEMPTS } else { 0 };
+        let retries = if address.port() == 0 { EPHEMERAL_PORT_RETRIES } else { 0 };
         let (tcp, udp, address) = (0..retries).fold(bind(), |bound, _| bound.or_else(|_| bind()))?;
         let responder = Arc::clone(&self.responder);
         let classify = move |peer| peers.classify(peer);

@@ -40,8 +40,8 @@ mod tests {
     use super::*;
     use crate::testing::context;
 
-    fn prepare(agent: &IsolationConfig, config: Value) -> Result<ProcessSpec, String> {
-        let driver = Exec::new(agent).map_err(|error| error.to_string())?;
+    fn prepare(plugin_config: &IsolationConfig, config: Value) -> Result<ProcessSpec, String> {
+        let driver = Exec::new(plugin_config).map_err(|error| error.to_string())?;
         driver.prepare(context(config)).map_err(|error| error.to_string())
     }
 
@@ -64,7 +64,7 @@ mod tests {
             (&NamespaceMode::Private, &NamespaceMode::Private, &Network::Host)
         );
         assert_eq!(container.user.uid, nomadd_supervisor::users::lookup("nobody").unwrap().uid);
-        assert_eq!(container.pivot, RootSwitch::PivotRoot);
+        assert_eq!(container.root_switch, RootSwitch::PivotRoot);
         assert_eq!(
             default_spec(json!({"command": "sh", "work_dir": "/srv/x"})).working_directory.to_str(),
             Some("/srv/x")
@@ -76,10 +76,11 @@ mod tests {
         let container =
             default_spec(json!({"command": "sh", "pid_mode": "host", "ipc_mode": "host"})).container.unwrap();
         assert_eq!((container.namespaces.pid, container.namespaces.ipc), (NamespaceMode::Host, NamespaceMode::Host));
-        let agent = IsolationConfig { default_pid_mode: "host".into(), no_pivot_root: true, ..Default::default() };
-        let container = prepare(&agent, json!({"command": "sh"})).unwrap().container.unwrap();
-        assert_eq!((container.namespaces.pid, container.pivot), (NamespaceMode::Host, RootSwitch::Chroot));
-        let error = prepare(&agent, json!({"command": "sh", "pid_mode": "own"})).unwrap_err();
+        let plugin_config =
+            IsolationConfig { default_pid_mode: "host".into(), no_pivot_root: true, ..Default::default() };
+        let container = prepare(&plugin_config, json!({"command": "sh"})).unwrap().container.unwrap();
+        assert_eq!((container.namespaces.pid, container.root_switch), (NamespaceMode::Host, RootSwitch::Chroot));
+        let error = prepare(&plugin_config, json!({"command": "sh", "pid_mode": "own"})).unwrap_err();
         assert!(
             error.contains("\"pid_mode\" of driver \"exec\" must be \"private\" or \"host\", not \"own\""),
             "{error}"
@@ -98,11 +99,12 @@ mod tests {
         let error =
             prepare(&IsolationConfig::default(), json!({"command": "sh", "cap_add": ["SYS_ADMIN"]})).unwrap_err();
         assert!(error.contains("requests CAP_SYS_ADMIN, which the agent's allow_caps of driver \"exec\""), "{error}");
-        let agent = IsolationConfig { allow_caps: Some(vec!["all".into()]), ..Default::default() };
+        let plugin_config = IsolationConfig { allow_caps: Some(vec!["all".into()]), ..Default::default() };
         let config = json!({"command": "sh", "cap_add": ["sys_admin"]});
-        assert!(prepare(&agent, config).unwrap().container.unwrap().capabilities.contains("CAP_SYS_ADMIN"));
-        let agent = IsolationConfig { allow_caps: Some(vec!["kill".into(), "nope".into()]), ..Default::default() };
-        let error = prepare(&agent, json!({})).unwrap_err();
+        assert!(prepare(&plugin_config, config).unwrap().container.unwrap().capabilities.contains("CAP_SYS_ADMIN"));
+        let plugin_config =
+            IsolationConfig { allow_caps: Some(vec!["kill".into(), "nope".into()]), ..Default::default() };
+        let error = prepare(&plugin_config, json!({})).unwrap_err();
         assert!(
             error.contains("\"allow_caps\" of driver \"exec\" contains \"nope\", which is not a capability"),
             "{error}"
@@ -111,10 +113,10 @@ mod tests {
 
     #[test]
     fn non_root_users_get_root_equivalent_capabilities_only_through_allow_caps() {
-        let prepare_with = |agent: &IsolationConfig, user: Option<&str>, capability: &str| {
+        let prepare_with = |plugin_config: &IsolationConfig, user: Option<&str>, capability: &str| {
             let mut task = context(json!({"command": "sh", "cap_add": [capability]}));
             task.user = user.map(str::to_owned);
-            Exec::new(agent).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
+            Exec::new(plugin_config).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
         let defaults = IsolationConfig::default();
         for capability in ["dac_override", "setuid", "setgid", "setfcap", "chown", "kill", "mknod"] {
@@ -149,13 +151,13 @@ mod tests {
     #[test]
     fn chroot_env_and_denied_host_uids_are_applied() {
         let chroot_env = [("/bin".to_owned(), "/usr/bin".to_owned())].into();
-        let agent = IsolationConfig { chroot_env, denied_host_uids: "1".into(), ..Default::default() };
-        let container = prepare(&agent, json!({"command": "sh"})).unwrap().container.unwrap();
+        let plugin_config = IsolationConfig { chroot_env, denied_host_uids: "1".into(), ..Default::default() };
+        let container = prepare(&plugin_config, json!({"command": "sh"})).unwrap().container.unwrap();
         let targets: Vec<_> = container.mounts.iter().map(|mount| mount.target.to_str().unwrap()).collect();
         assert_eq!(targets, ["/proc", "/sys", "/sys/fs/cgroup", "/usr/bin", "/alloc", "/etc/resolv.conf"]);
         let mut task = context(json!({"command": "sh"}));
         task.user = Some("daemon".into());
-        let error = Exec::new(&agent).unwrap().prepare(task).unwrap_err().to_string();
+        let error = Exec::new(&plugin_config).unwrap().prepare(task).unwrap_err().to_string();
         assert!(error.contains("uid 1 is disallowed"), "{error}");
         let chroot_env = [("/bin".to_owned(), "/../x".to_owned())].into();
         assert!(Exec::new(&IsolationConfig { chroot_env, ..Default::default() }).is_err());

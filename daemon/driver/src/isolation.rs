@@ -75,10 +75,10 @@ pub(crate) struct Isolation {
     pivot: RootSwitch,
     pid: IsolationMode,
     ipc: IsolationMode,
-    allowed: BTreeSet<&'static str>,
-    /// The capabilities of `allowed` that only root may have.
+    allowed_caps: BTreeSet<&'static str>,
+    /// The capabilities of `allowed_caps` that only root may have.
     root_only: &'static [&'static str],
-    denied: DeniedIds,
+    denied_ids: DeniedIds,
     chroot_dirs: Vec<(PathBuf, PathBuf)>,
 }
 
@@ -113,7 +113,7 @@ impl Isolation {
             value => IsolationMode::parse(value)
                 .ok_or_else(|| error(key, format!("must be \"private\" or \"host\", not {value:?}"))),
         };
-        let allowed = match allow_caps {
+        let allowed_caps = match allow_caps {
             None => DEFAULT_CAPABILITIES.into(),
             Some(names) => capability::parse(names).map_err(|reason| error("allow_caps", reason))?,
         };
@@ -132,9 +132,9 @@ impl Isolation {
             pivot: if *no_pivot_root { RootSwitch::Chroot } else { RootSwitch::PivotRoot },
             pid: mode("default_pid_mode", default_pid_mode)?,
             ipc: mode("default_ipc_mode", default_ipc_mode)?,
-            allowed,
+            allowed_caps,
             root_only: if allow_caps.is_none() { ROOT_EQUIVALENT } else { &[] },
-            denied: DeniedIds::new(driver, denied_host_uids, denied_host_gids)?,
+            denied_ids: DeniedIds::new(driver, denied_host_uids, denied_host_gids)?,
             chroot_dirs: entries,
         })
     }
@@ -178,13 +178,13 @@ impl Isolation {
                     "USER:GROUP is not supported, because the task always gets the user's own groups".to_owned();
                 return Err(PrepareError::User { user, reason });
             }
-            (user, false) => self.denied.lookup_user(user.as_deref().unwrap_or(DEFAULT_USER))?,
+            (user, false) => self.denied_ids.lookup_user(user.as_deref().unwrap_or(DEFAULT_USER))?,
         };
         let login = identity::set_login_variables(&mut env, &user);
         let working_directory = work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
-        container.namespaces.pid = to_share(namespace_mode(config, "pid_mode")?.unwrap_or(self.pid));
-        container.namespaces.ipc = to_share(namespace_mode(config, "ipc_mode")?.unwrap_or(self.ipc));
+        container.namespaces.pid = to_supervisor_mode(namespace_mode(config, "pid_mode")?.unwrap_or(self.pid));
+        container.namespaces.ipc = to_supervisor_mode(namespace_mode(config, "ipc_mode")?.unwrap_or(self.ipc));
         container.namespaces.uts = NamespaceMode::Host;
         if let Some(name) = network.hostname {
             container.namespaces.uts = NamespaceMode::Private;
@@ -195,9 +195,9 @@ impl Isolation {
         }
         // Host links are followed, so a /bin that links to /usr/bin works. The binds are nosuid because setuid programs
         // trust the rest of the root, such as a bus socket in /run, which the task controls.
-        let host = self.chroot_dirs.iter().filter(|(from, _)| from.exists());
+        let host_dirs = self.chroot_dirs.iter().filter(|(from, _)| from.exists());
         let flags = MountFlags { nosuid: true, noexec: false };
-        container.mounts.extend(host.map(|(from, to)| Mount { flags, ..Mount::bind(from, to, Access::ReadOnly) }));
+        container.mounts.extend(host_dirs.map(|(from, to)| Mount { flags, ..Mount::bind(from, to, Access::ReadOnly) }));
         let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
         container.mounts.push(Mount::bind_beneath(allocation, &alloc_directory, "/alloc"));
         if !network.files.iter().any(|(_, to)| to == Path::new(RESOLV_CONF)) {
@@ -220,7 +220,7 @@ impl Isolation {
         let is_dynamic = config.is_true("dynamic_user");
         container.user = ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups, is_dynamic };
         container.search_dirs = vec!["/local".into(), "/".into()];
-        container.pivot = self.pivot;
+        container.root_switch = self.pivot;
         // A root task of the same job may have left a setuid binary in a volume or in a sticky `/local`.
         if user.uid != 0 || config.is_true("no_new_privileges") {
             container.new_privileges = NewPrivileges::Deny;
@@ -259,7 +259,7 @@ impl Isolation {
     fn check(&self, config: &ConfigReader<'_>) -> Result<ResourceOptions, ConfigError> {
         let options = check(config)?;
         if let Some((key, effect)) = options.cpu_priority_key()
-            && !self.allowed.contains("CAP_SYS_NICE")
+            && !self.allowed_caps.contains("CAP_SYS_NICE")
         {
             let driver = self.driver;
             let reason =
@@ -277,7 +277,7 @@ impl Isolation {
         uid: u32,
     ) -> Result<(BTreeSet<String>, BTreeSet<String>), PrepareError> {
         let (mut added, dropped) = (read_capabilities(config, "cap_add")?, read_capabilities(config, "cap_drop")?);
-        let mut allowed = self.allowed.clone();
+        let mut allowed = self.allowed_caps.clone();
         allowed.retain(|name| uid == 0 || !self.root_only.contains(name));
         if config.strings("cap_add").iter().any(|name| is_all(name)) {
             added = allowed.clone();
@@ -289,7 +289,7 @@ impl Isolation {
                 format!("requests {names}, which the agent's allow_caps of driver {driver:?} does not include");
             return Err(config.error("cap_add", &reason).into());
         }
-        let defaults = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed.contains(name));
+        let defaults = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed_caps.contains(name));
         let mut bounding: BTreeSet<&str> = defaults.filter(|name| !dropped.contains(name)).collect();
         bounding.extend(&added);
         let is_ambient = |name: &&str| *name == "CAP_NET_BIND_SERVICE" || added.contains(name);
@@ -327,7 +327,7 @@ pub(crate) fn sort_outermost_first(mounts: &mut [Mount]) {
 }
 
 /// Converts a namespace mode to the supervisor's type.
-pub(crate) fn to_share(mode: IsolationMode) -> NamespaceMode {
+pub(crate) fn to_supervisor_mode(mode: IsolationMode) -> NamespaceMode {
     match mode {
         IsolationMode::Private => NamespaceMode::Private,
         IsolationMode::Host => NamespaceMode::Host,

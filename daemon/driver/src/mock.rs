@@ -51,7 +51,7 @@ impl MockSpec {
     pub fn read(id: TaskHandleId, config: &Value, log: LogSpec) -> Result<Self, ConfigError> {
         let config = ConfigReader::interpolated(NAME, &KEYS, config)?;
         let non_empty_text = |key: &str| Some(config.string(key)).filter(|text| !text.is_empty());
-        let time = |key: &str| config.duration(key).unwrap_or_default();
+        let duration = |key: &str| config.duration(key).unwrap_or_default();
         let read_i32 = |key: &str| {
             let number = config.number(key).unwrap_or(0);
             i32::try_from(number).map_err(|_| config.error(key, &format!("is out of range: {number}")))
@@ -61,7 +61,7 @@ impl MockSpec {
             if let Some(text) = non_empty_text(&format!("{stream}_string")) {
                 let repeat = config.number(&format!("{stream}_repeat")).unwrap_or(0);
                 let repeat = u64::try_from(repeat).unwrap_or(0);
-                output.push(Output { stream, text, repeat, interval: time(&format!("{stream}_repeat_duration")) });
+                output.push(Output { stream, text, repeat, interval: duration(&format!("{stream}_repeat_duration")) });
             }
         }
         let recoverable = config.is_true("start_error_recoverable");
@@ -69,10 +69,10 @@ impl MockSpec {
             id,
             log,
             start_error: non_empty_text("start_error").map(|message| (message, recoverable)),
-            start_block_for: time("start_block_for"),
-            kill_after: time("kill_after"),
+            start_block_for: duration("start_block_for"),
+            kill_after: duration("kill_after"),
             plugin_exit_after: config.duration("plugin_exit_after"),
-            run_for: time("run_for"),
+            run_for: duration("run_for"),
             exit_code: read_i32("exit_code")?,
             exit_signal: read_i32("exit_signal")?,
             exit_error: non_empty_text("exit_err_msg"),

@@ -93,8 +93,8 @@ impl Qemu {
         let mut arguments = {
             // QEMU listens on the mapped port in a group network, and on the host port otherwise. These two variable
             // families keep labels such as `http-api` unchanged.
-            let ports = if network.namespace.is_some() { "NOMAD_ALLOC_PORT_" } else { "NOMAD_HOST_ADDR_" };
-            let port = |label: &str| env.get(&format!("{ports}{label}"))?.rsplit(':').next()?.parse().ok();
+            let port_prefix = if network.namespace.is_some() { "NOMAD_ALLOC_PORT_" } else { "NOMAD_HOST_ADDR_" };
+            let port = |label: &str| env.get(&format!("{port_prefix}{label}"))?.rsplit(':').next()?.parse().ok();
             arguments(&config, &image, format, &format!("{id}"), &limits, port)?
         };
         for volume in volumes {
@@ -315,11 +315,15 @@ mod tests {
     use super::*;
     use crate::testing::context;
 
-    fn prepare(agent: QemuConfig, config: Value) -> Result<Vec<String>, String> {
-        prepare_in_netns(None, agent, config)
+    fn prepare(plugin_config: QemuConfig, config: Value) -> Result<Vec<String>, String> {
+        prepare_in_netns(None, plugin_config, config)
     }
 
-    fn prepare_in_netns(namespace: Option<&str>, agent: QemuConfig, config: Value) -> Result<Vec<String>, String> {
+    fn prepare_in_netns(
+        namespace: Option<&str>,
+        plugin_config: QemuConfig,
+        config: Value,
+    ) -> Result<Vec<String>, String> {
         let config = config.as_object().unwrap().clone();
         // The test context's task directory is /usr, and any file in it will do as an image.
         let mut merged = serde_json::Map::from_iter([("image_path".to_owned(), json!("bin/env"))]);
@@ -328,7 +332,7 @@ mod tests {
         task.env.insert("NOMAD_HOST_ADDR_ssh-in".into(), "10.0.0.1:22000".into());
         task.env.insert("NOMAD_ALLOC_PORT_ssh-in".into(), "2200".into());
         task.network.namespace = namespace.map(Into::into);
-        let driver = Qemu { config: agent, is_installed: true };
+        let driver = Qemu { config: plugin_config, is_installed: true };
         let spec = driver.prepare(task).map_err(|error| error.to_string())?;
         Ok(spec.argv.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect())
     }
@@ -378,12 +382,12 @@ mod tests {
     #[test]
     fn the_memory_limit_without_kvm_includes_the_translation_cache() {
         let guest = Limits { memory_bytes: Some(512 << 20), ..Limits::default() };
-        let max = |accelerator: &str, limits: &Limits| {
+        let limit_mb = |accelerator: &str, limits: &Limits| {
             let config = json!({"image_path": "x", "accelerator": accelerator});
             memory_limit(&ConfigReader::interpolated(NAME, &KEYS, &config).unwrap(), limits) >> 20
         };
-        assert_eq!((max("", &guest), max("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
-        assert_eq!(max("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "memory_max of 0 means unlimited");
+        assert_eq!((limit_mb("", &guest), limit_mb("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
+        assert_eq!(limit_mb("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "memory_max of 0 means unlimited");
     }
 
     #[test]
@@ -412,8 +416,8 @@ mod tests {
         if should_skip() {
             return;
         }
-        let check = |agent: QemuConfig, config: Value, expected: &str| {
-            let error = prepare(agent, config).unwrap_err();
+        let check = |plugin_config: QemuConfig, config: Value, expected: &str| {
+            let error = prepare(plugin_config, config).unwrap_err();
             assert!(error.contains(expected), "{error}");
         };
         let defaults = QemuConfig::default;
@@ -430,19 +434,23 @@ mod tests {
         check(defaults(), json!({"accelerator": "tcg,x=y"}), "must be one word");
         check(defaults(), json!({"drive_interface": "usb"}), "must be one of");
         check(defaults(), json!({"port_map": {"web": 80}}), "names \"web\", which is not a port of the group");
-        let agent = QemuConfig { args_allowlist: vec!["-smp".into(), "-usb".into()], ..defaults() };
-        assert!(prepare(agent.clone(), json!({"args": ["--smp", "2"]})).is_ok());
+        let plugin_config = QemuConfig { args_allowlist: vec!["-smp".into(), "-usb".into()], ..defaults() };
+        assert!(prepare(plugin_config.clone(), json!({"args": ["--smp", "2"]})).is_ok());
         for preceding_args in ["", "-smp 2", "-usb", "-smp -smp"] {
             let args: Vec<&str> = preceding_args.split_whitespace().chain(["/dev/sda"]).collect();
-            check(agent.clone(), json!({"args": args}), "contains \"/dev/sda\", which the agent's args_allowlist");
+            check(
+                plugin_config.clone(),
+                json!({"args": args}),
+                "contains \"/dev/sda\", which the agent's args_allowlist",
+            );
         }
         check(
-            agent,
+            plugin_config,
             json!({"args": ["-drive=x"]}),
             "contains \"-drive=x\", which the agent's args_allowlist does not include",
         );
-        let agent = QemuConfig { image_paths: vec!["/etc".into()], ..defaults() };
-        assert!(prepare(agent, json!({"image_path": "/etc/passwd"})).is_ok());
+        let plugin_config = QemuConfig { image_paths: vec!["/etc".into()], ..defaults() };
+        assert!(prepare(plugin_config, json!({"image_path": "/etc/passwd"})).is_ok());
         // The context's shared directory is /tmp.
         let shared = format!("/tmp/nomadd-qemu-{}.img", std::process::id());
         fs::write(&shared, "").unwrap();

@@ -38,7 +38,7 @@ pub struct RawExecConfig {
 #[derive(Debug)]
 pub struct RawExec {
     enabled: bool,
-    denied: DeniedIds,
+    denied_ids: DeniedIds,
     denied_variables: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ impl RawExec {
         let RawExecConfig { enabled, denied_host_uids, denied_host_gids, denied_envvars } = config;
         Ok(Self {
             enabled: *enabled,
-            denied: DeniedIds::new(NAME, denied_host_uids, denied_host_gids)?,
+            denied_ids: DeniedIds::new(NAME, denied_host_uids, denied_host_gids)?,
             denied_variables: denied_envvars.clone(),
         })
     }
@@ -123,11 +123,11 @@ impl RawExec {
 
     /// Checks the task's user, or the agent's if it sets none, against the denied IDs.
     fn check_user(&self, user: Option<&str>) -> Result<Option<User>, PrepareError> {
-        if user.is_none() && self.denied.is_empty() {
+        if user.is_none() && self.denied_ids.is_empty() {
             return Ok(None);
         }
         let text = user.map_or_else(agent_uid, str::to_owned);
-        self.denied.lookup_user(&text).map(Some)
+        self.denied_ids.lookup_user(&text).map(Some)
     }
 }
 

@@ -127,7 +127,9 @@ impl Launch {
                 let directory = spec.working_directory.clone();
                 Ok(qemu::wrap(supervisor.start(*spec).await?, &directory))
             }
-            Self::Container(spec, root) => Ok(docker::wrap_container(supervisor.start(*spec).await?, root)),
+            Self::Container(spec, container_directory) => {
+                Ok(docker::wrap_container(supervisor.start(*spec).await?, container_directory))
+            }
             Self::Mock(spec) => spec.start(runtime).await,
         }
     }
@@ -250,11 +252,11 @@ impl Registry {
     /// The names of the drivers that tasks may use here, sorted.
     pub fn available(&self) -> Vec<&'static str> {
         let state = |enabled: bool| if enabled { DriverState::Enabled } else { DriverState::Disabled };
-        let isolation = self.isolation_error.is_none();
+        let can_isolate = self.isolation_error.is_none();
         let states = [
             (docker::NAME, state(self.docker.unavailable_reason().is_none())),
-            (exec::NAME, state(isolation)),
-            (java::NAME, state(isolation && self.java.version().is_some())),
+            (exec::NAME, state(can_isolate)),
+            (java::NAME, state(can_isolate && self.java.version().is_some())),
             (mock::NAME, self.mock_driver),
             (docker::DRIVER_NAMES[1], state(self.docker.unavailable_reason().is_none())),
             (docker::DRIVER_NAMES[2], state(self.docker.unavailable_reason().is_none())),
@@ -439,8 +441,8 @@ impl Registry {
             exec::NAME => Ok(Launch::Process(Box::new(self.exec.prepare(task)?))),
             java::NAME => Ok(Launch::Process(Box::new(self.java.prepare(task)?))),
             name if docker::DRIVER_NAMES.contains(&name) => {
-                let (process, root) = self.docker.prepare(driver, task)?;
-                Ok(Launch::Container(Box::new(process), root))
+                let (process, container_directory) = self.docker.prepare(driver, task)?;
+                Ok(Launch::Container(Box::new(process), container_directory))
             }
             _ => Ok(Launch::Mock(Box::new(MockSpec::read(task.id, &task.config, task.log)?))),
         }

@@ -43,19 +43,21 @@ const MAP_FIELDS: &[&str] = &[
 type Bindings<'a> = [(&'a str, Cow<'a, Value>)];
 
 /// Evaluates an expression. `steps` is the remaining step budget for this object.
-pub(super) fn expression(
+pub(super) fn evaluate_expression(
     parsed: &Expression,
     object: &Value,
     bindings: &Bindings<'_>,
     steps: &Cell<usize>,
 ) -> Result<bool, FilterError> {
     consume_steps(steps, 1)?;
-    let evaluate_part = |part: &Expression| expression(part, object, bindings, steps);
+    let evaluate_part = |part: &Expression| evaluate_expression(part, object, bindings, steps);
     match parsed {
         Expression::And(left, right) => Ok(evaluate_part(left)? && evaluate_part(right)?),
         Expression::Or(left, right) => Ok(evaluate_part(left)? || evaluate_part(right)?),
         Expression::Not(inner) => Ok(!evaluate_part(inner)?),
-        Expression::Match { selector, test } => apply_test(selector, test, select(selector, object, bindings)?),
+        Expression::Match { selector, operator } => {
+            apply_operator(selector, operator, select(selector, object, bindings)?)
+        }
         Expression::Quantifier { all, selector, names, inner } => {
             let found = select(selector, object, bindings)?;
             let pairs: Vec<(Value, &Value)> = match found {
@@ -83,7 +85,7 @@ pub(super) fn expression(
                     }
                     _ => {}
                 }
-                if expression(inner, object, &inner_bindings, steps)? != *all {
+                if evaluate_expression(inner, object, &inner_bindings, steps)? != *all {
                     return Ok(!*all);
                 }
             }
@@ -139,14 +141,14 @@ fn select<'a>(
     Ok(Some(value))
 }
 
-fn apply_test(selector: &[String], test: &Operator, found: Option<&Value>) -> Result<bool, FilterError> {
+fn apply_operator(selector: &[String], operator: &Operator, found: Option<&Value>) -> Result<bool, FilterError> {
     let Some(value) = found else {
         return Ok(matches!(
-            test,
+            operator,
             Operator::NotEqual(_) | Operator::NotContains(_) | Operator::NotMatches(_) | Operator::Empty
         ));
     };
-    match test {
+    match operator {
         Operator::Equal(operand) => is_equal(selector, value, operand),
         Operator::NotEqual(operand) => is_equal(selector, value, operand).map(|equals| !equals),
         Operator::Contains(operand) => contains(selector, value, operand),

@@ -47,14 +47,14 @@ impl<T: Serialize + ?Sized> Display for KeyDisplay<'_, T> {
     }
 }
 
-fn no_object<T>() -> Result<T, Error> {
+fn not_an_object<T>() -> Result<T, Error> {
     Err(Error::custom("only an object has fields"))
 }
 
-macro_rules! no_objects {
+macro_rules! reject_non_objects {
     ($($method:ident($($part:ty),*) -> $output:ty;)*) => {$(
         fn $method(self, $(_: $part),*) -> Result<$output, Error> {
-            no_object()
+            not_an_object()
         }
     )*};
 }
@@ -86,9 +86,9 @@ impl Serializer for FieldSelector<'_> {
         _: &'static str,
         _: &T,
     ) -> Result<Self::Ok, Error> {
-        no_object()
+        not_an_object()
     }
-    no_objects! {
+    reject_non_objects! {
         serialize_bool(bool) -> Self::Ok;
         serialize_i8(i8) -> Self::Ok;
         serialize_i16(i16) -> Self::Ok;

@@ -76,7 +76,7 @@ impl Filter {
         if text.len() > MAX_EXPRESSION_BYTES {
             return Err(FilterError::TooLong(text.len()));
         }
-        let expression = parse::expression(text)?;
+        let expression = parse::parse_expression(text)?;
         let mut field_names = Vec::new();
         expression.collect_field_names(&mut field_names);
         field_names.sort_unstable();
@@ -93,7 +93,7 @@ impl Filter {
     }
     /// Whether the JSON form of an object matches.
     pub fn matches(&self, object: &Value) -> Result<bool, FilterError> {
-        evaluate::expression(&self.expression, object, &[], &Cell::new(MAX_STEPS))
+        evaluate::evaluate_expression(&self.expression, object, &[], &Cell::new(MAX_STEPS))
     }
 }
 
@@ -102,7 +102,7 @@ enum Expression {
     And(Box<Expression>, Box<Expression>),
     Or(Box<Expression>, Box<Expression>),
     Not(Box<Expression>),
-    Match { selector: Vec<String>, test: Operator },
+    Match { selector: Vec<String>, operator: Operator },
     Quantifier { all: bool, selector: Vec<String>, names: Vec<String>, inner: Box<Expression> },
 }
 

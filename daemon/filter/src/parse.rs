@@ -10,7 +10,7 @@ const MAX_REGEX_BYTES: usize = 1 << 18;
 /// memory while a query blocks.
 const MAX_PATTERNS: usize = 8;
 
-pub(super) fn expression(text: &str) -> Result<Expression, FilterError> {
+pub(super) fn parse_expression(text: &str) -> Result<Expression, FilterError> {
     let mut parser = Parser { text, position: 0, depth: 0, pattern_count: 0 };
     let parsed = parser.parse_or()?;
     parser.skip_whitespace();
@@ -123,17 +123,20 @@ impl<'a> Parser<'a> {
         // `value in selector` begins with a value; everything else begins with a selector.
         if let Ok(value) = self.parse_value() {
             if self.eat_keyword("in") {
-                return Ok(Expression::Match { selector: self.parse_selector()?, test: Operator::Contains(value) });
+                return Ok(Expression::Match { selector: self.parse_selector()?, operator: Operator::Contains(value) });
             }
             let before_not = self.position;
             if self.eat_keyword("not") && self.eat_keyword("in") {
-                return Ok(Expression::Match { selector: self.parse_selector()?, test: Operator::NotContains(value) });
+                return Ok(Expression::Match {
+                    selector: self.parse_selector()?,
+                    operator: Operator::NotContains(value),
+                });
             }
             self.position = before_not;
         }
         self.position = start;
         let selector = self.parse_selector()?;
-        let test = if self.eat_symbol("==") {
+        let operator = if self.eat_symbol("==") {
             Operator::Equal(self.parse_value()?)
         } else if self.eat_symbol("!=") {
             Operator::NotEqual(self.parse_value()?)
@@ -164,7 +167,7 @@ impl<'a> Parser<'a> {
                 "no match found, expected: \"!=\", \"==\", \"contains\", \"in\", \"is\", \"matches\" or \"not\"",
             ));
         };
-        Ok(Expression::Match { selector, test })
+        Ok(Expression::Match { selector, operator })
     }
 
     fn parse_name(&mut self) -> Result<String, FilterError> {

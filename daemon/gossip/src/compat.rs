@@ -87,8 +87,7 @@ fn messages_of_every_release_decode() {
     fixtures.check("sealed", &hello, sealed, |packet| seal::open(Some(&loaded_keyring), DATAGRAM_AAD, packet).unwrap());
     let unencrypted = |bytes: &Vec<u8>| seal::seal(None, DATAGRAM_AAD, bytes).unwrap();
     fixtures.check("clear", &hello, unencrypted, |packet| seal::open(None, DATAGRAM_AAD, packet).unwrap());
-    let keys = |keyring: &Keyring| { keyring.keys().iter().map(crate::key::GossipKey::to_base64).collect::<Vec<_>>()
-    };
+    let keys = |keyring: &Keyring| keyring.keys().iter().map(crate::key::GossipKey::to_base64).collect::<Vec<_>>();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("serf.keyring");
     let write = |_: &Vec<String>| {
@@ -120,7 +119,10 @@ fn messages_of_every_release_decode() {
         Request::Join { sender: a.clone(), entries: vec![entry(State::Alive)] },
         Request::Digest { sender: a.clone(), buckets: vec![1, u64::MAX] },
         Request::Entries { sender: a.clone(), entries: vec![entry(State::Left)] },
-        keyring_request(KeyOperation::List {}), keyring_request(KeyOperation::Install { key: key() }), keyring_request(KeyOperation::Use { key: key() }), keyring_request(KeyOperation::Remove { key: key() }),
+        keyring_request(KeyOperation::List {}),
+        keyring_request(KeyOperation::Install { key: key() }),
+        keyring_request(KeyOperation::Use { key: key() }),
+        keyring_request(KeyOperation::Remove { key: key() }),
     ];
     check_encoded(&mut fixtures, "requests", &requests);
     let responses = [

@@ -118,7 +118,7 @@ pub struct Core {
     rng: SmallRng,
     /// The sequence number of the last packet sent.
     sequence: u64,
-    take_actions: Vec<Action>,
+    actions: Vec<Action>,
     dropped: Dropped,
     suspicions: u64,
     conflict: Option<String>,
@@ -155,7 +155,7 @@ impl Core {
             wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.monotonic))),
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             sequence: 0,
-            take_actions: Vec::new(),
+            actions: Vec::new(),
             dropped: Dropped::default(),
             suspicions: 0,
             conflict: None,
@@ -205,7 +205,7 @@ impl Core {
     }
     /// Takes the pending actions.
     pub fn take_actions(&mut self) -> Vec<Action> {
-        std::mem::take(&mut self.take_actions)
+        std::mem::take(&mut self.actions)
     }
     /// When `tick` is to be called next.
     pub fn next_deadline(&self) -> Option<Duration> {
@@ -353,7 +353,7 @@ impl Core {
         packet.push(kind);
         packet.extend_from_slice(&self.sequence.to_be_bytes());
         packet.extend_from_slice(data);
-        self.take_actions.push(Action::Send { to, packet });
+        self.actions.push(Action::Send { to, packet });
     }
 
     /// The wall time used for expiry. It advances monotonically from startup and ignores later clock changes.
@@ -418,15 +418,15 @@ impl Core {
         }
     }
 
-    fn record_conflict(&mut self, name: &str, holder: SocketAddr, newcomer: SocketAddr) {
+    fn record_conflict(&mut self, name: &str, holder: SocketAddr, claimant: SocketAddr) {
         let warning = format!(
-            "two agents have the name {name}: {holder}, which keeps it, and {newcomer}, which is rejected as a \
+            "two agents have the name {name}: {holder}, which keeps it, and {claimant}, which is rejected as a \
              member; change `name` of one of the two"
         );
         if self.conflict.as_ref() != Some(&warning) {
             // A member list full of conflicts must not flood the log.
-            if self.take_actions.iter().filter(|action| matches!(action, Action::Warn(_))).count() < 3 {
-                self.take_actions.push(Action::Warn(warning.clone()));
+            if self.actions.iter().filter(|action| matches!(action, Action::Warn(_))).count() < 3 {
+                self.actions.push(Action::Warn(warning.clone()));
             }
             self.conflict = Some(warning);
         }

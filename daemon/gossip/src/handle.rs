@@ -74,7 +74,7 @@ struct PoolState {
     /// Held while the peers file is written, so that clearing it on leave is the last write.
     persist_lock: tokio::sync::Mutex<()>,
     /// The encoded list of servers that is returned to a locate request. Empty in the servers' pool.
-    introduction: ArcSwap<Vec<u8>>,
+    locate_response: ArcSwap<Vec<u8>>,
     counters: Counters,
     /// When a key mismatch was last logged.
     last_key_warning: Mutex<Option<Instant>>,
@@ -96,7 +96,7 @@ impl PoolState {
     /// Logs a key mismatch at most once per [`KEY_WARNING_INTERVAL`], because peers retry every few seconds. The host
     /// pool logs nothing: servers distribute its keys, so a mismatch there resolves itself.
     fn warn_key_mismatch(&self, message: std::fmt::Arguments<'_>) {
-        let is_host_pool = !self.introduction.load().is_empty();
+        let is_host_pool = !self.locate_response.load().is_empty();
         let mut last = self.last_key_warning.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_host_pool && last.is_none_or(|last| last.elapsed() >= KEY_WARNING_INTERVAL) {
             *last = Some(Instant::now());
@@ -172,7 +172,7 @@ impl Gossip {
             changes: watch::Sender::new(core.table().revision()),
             decode_lock: tokio::sync::Mutex::default(),
             persist_lock: tokio::sync::Mutex::default(),
-            introduction: ArcSwap::default(),
+            locate_response: ArcSwap::default(),
             counters: Counters::default(),
             last_key_warning: Mutex::default(),
             core_stats: Mutex::default(),
@@ -208,8 +208,8 @@ impl Gossip {
         self.0.keyring.as_ref()
     }
 
-    pub(crate) fn set_introduction(&self, introduction: Vec<u8>) {
-        self.0.introduction.store(Arc::new(introduction));
+    pub(crate) fn set_locate_response(&self, response: Vec<u8>) {
+        self.0.locate_response.store(Arc::new(response));
     }
 
     /// Whether datagrams pass in both directions between this member and the one at `address`.

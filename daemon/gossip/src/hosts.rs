@@ -20,8 +20,8 @@ use futures_util::future::join_all;
 use nomadd_model::{Host, Text};
 use nomadd_runtime::{Runtime, TaskKind};
 
-pub use self::locate::{Introduction, locate};
 pub(crate) use self::locate::{LOCATE_MAGIC, respond as respond_to_locate};
+pub use self::locate::{LocateResponse, locate};
 pub use self::messages::{
     Credentials, Observation, PoolCredentials, Probe, ProbeResult, Push, WitnessReport, WitnessRequest,
 };
@@ -73,7 +73,7 @@ impl LocalHost {
             id: self.node_id.clone().or_else(|| self.server_id.clone()).unwrap_or_default(),
             name: self.name.clone(),
             address,
-            role: role(self.server_id.is_some(), self.node_id.is_some()).to_owned(),
+            role: role_name(self.server_id.is_some(), self.node_id.is_some()).to_owned(),
             status: Status::Alive.as_str().to_owned(),
             datacenter: self.datacenter.clone(),
             version: self.version.clone(),
@@ -102,7 +102,7 @@ impl LocalHost {
 }
 
 /// The role of a host, as the host list shows it.
-pub const fn role(is_server: bool, is_client: bool) -> &'static str {
+pub const fn role_name(is_server: bool, is_client: bool) -> &'static str {
     match (is_server, is_client) {
         (true, true) => "server+client",
         (true, false) => "server",
@@ -111,7 +111,7 @@ pub const fn role(is_server: bool, is_client: bool) -> &'static str {
 }
 
 /// The status of a member, as the host list shows it.
-pub const fn state(status: Status) -> &'static str {
+pub const fn status_name(status: Status) -> &'static str {
     match status {
         Status::Leaving => Status::Left.as_str(),
         other => other.as_str(),
@@ -208,7 +208,7 @@ impl HostPool {
             }
             *state = State { gossip: Some(gossip), credentials, verified: BTreeMap::new() };
         }
-        self.refresh_introduction();
+        self.refresh_locate_response();
         Ok(())
     }
 
@@ -264,11 +264,11 @@ impl HostPool {
             let is_server = servers.iter().any(|(record, _)| record.member == *member.name);
             let node = tag(NODE_TAG);
             (is_server || node.is_some()).then(|| Host {
-                role: role(is_server, node.is_some()).to_owned(),
+                role: role_name(is_server, node.is_some()).to_owned(),
                 id: node.unwrap_or_else(|| member.name.to_string()),
                 name: tag(NAME_TAG).unwrap_or_default(),
                 address: member.address.to_string(),
-                status: state(member.status).to_owned(),
+                status: status_name(member.status).to_owned(),
                 datacenter: tag(DATACENTER_TAG).unwrap_or_default(),
                 version: tag(VERSION_TAG).unwrap_or_default(),
             })
@@ -293,7 +293,7 @@ impl HostPool {
         runtime.tasks.spawn(TaskKind::Gossip, async move {
             while changes.changed().await.is_ok() {
                 let Some(pool) = pool.upgrade() else { return };
-                Self(pool).refresh_introduction();
+                Self(pool).refresh_locate_response();
                 tokio::time::sleep(REFRESH_INTERVAL).await;
             }
         });
@@ -322,12 +322,12 @@ impl HostPool {
 
     /// Updates the response to locate requests. It includes the server that sent the credentials, so that a member
     /// without working UDP can return that server too.
-    fn refresh_introduction(&self) {
+    fn refresh_locate_response(&self) {
         let mut servers = self.servers();
         let state = self.lock();
         servers.extend(state.credentials.server.clone().filter(|record| !servers.contains(record)));
         if let Some(gossip) = &state.gossip {
-            gossip.set_introduction(Introduction::new(servers).encode());
+            gossip.set_locate_response(LocateResponse::new(servers).encode());
         }
     }
 

@@ -44,10 +44,10 @@ struct Simulation {
     hosts: Vec<Host>,
     elapsed: Duration,
     /// The wall time at the start of the simulation. Tests change it to step the clocks.
-    started_at: Time,
+    wall_clock_origin: Time,
     queue: BinaryHeap<Reverse<(Duration, u64)>>,
     events: BTreeMap<u64, Event>,
-    count: u64,
+    last_event_id: u64,
     rng: SmallRng,
     /// The loss rate of datagrams and TCP segments.
     loss_rate: f64,
@@ -78,10 +78,10 @@ impl Simulation {
         Self {
             hosts: Vec::new(),
             elapsed: Duration::ZERO,
-            started_at: Time(1_700_000_000_000_000_000),
+            wall_clock_origin: Time(1_700_000_000_000_000_000),
             queue: BinaryHeap::new(),
             events: BTreeMap::new(),
-            count: 0,
+            last_event_id: 0,
             rng: SmallRng::seed_from_u64(seed),
             loss_rate: 0.0,
             drop_udp: false,
@@ -106,13 +106,13 @@ impl Simulation {
             sim.run_for(Duration::from_millis(50));
         }
         sim.run_until(Duration::from_secs(40), "all members see each other as alive", |sim| {
-            (0..members).all(|host| sim.count(host, Status::Alive) == members)
+            (0..members).all(|host| sim.count_members(host, Status::Alive) == members)
         });
         sim
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: self.elapsed, wall: Time(self.started_at.0 + self.elapsed.as_nanos() as i64) }
+        Now { monotonic: self.elapsed, wall: Time(self.wall_clock_origin.0 + self.elapsed.as_nanos() as i64) }
     }
 
     fn start(&mut self, host: usize, name: &str) {
@@ -145,9 +145,9 @@ impl Simulation {
     }
 
     fn schedule(&mut self, delay: Duration, event: Event) {
-        self.count += 1;
-        self.queue.push(Reverse((self.elapsed + delay, self.count)));
-        self.events.insert(self.count, event);
+        self.last_event_id += 1;
+        self.queue.push(Reverse((self.elapsed + delay, self.last_event_id)));
+        self.events.insert(self.last_event_id, event);
     }
 
     fn latency(&mut self) -> Duration {
@@ -293,8 +293,7 @@ impl Simulation {
             Event::Tick(host) => {
                 let elapsed = self.elapsed;
                 let state = &mut self.hosts[host];
-                if state.next_tick == Some(elapsed) || state.next_tick.is_some_and(|next_tick| next_tick <= elapsed)
-                {
+                if state.next_tick == Some(elapsed) || state.next_tick.is_some_and(|next_tick| next_tick <= elapsed) {
                     state.next_tick = None;
                     if state.alive && state.started_at <= elapsed {
                         self.with_core(host, |core, now| core.tick(now));
@@ -332,7 +331,7 @@ impl Simulation {
         self.hosts[host].core.table().get(member).map(|record| record.status)
     }
 
-    fn count(&self, host: usize, status: Status) -> usize {
+    fn count_members(&self, host: usize, status: Status) -> usize {
         self.hosts[host].core.table().records().filter(|record| record.status == status).count()
     }
 

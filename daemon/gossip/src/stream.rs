@@ -130,8 +130,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
             let mut frame = Vec::with_capacity(1 + chunk.len());
             frame.push(u8::from(next.is_none()));
             frame.extend_from_slice(chunk);
-            let associated = self.associated_data(self.sent, matches!(self.side, Side::Dialer));
-            write_frame(&mut self.stream, self.keyring.as_ref(), &associated, &frame).await?;
+            let aad = self.associated_data(self.sent, matches!(self.side, Side::Dialer));
+            write_frame(&mut self.stream, self.keyring.as_ref(), &aad, &frame).await?;
             self.sent += 1;
         }
         Ok(())
@@ -142,8 +142,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         let mut message = Vec::new();
         loop {
             let packet = read_frame(&mut self.stream, CHUNK_SIZE + OVERHEAD + 1).await?;
-            let associated = self.associated_data(self.received, matches!(self.side, Side::Listener));
-            let frame = open(self.keyring.as_ref(), &associated, &packet).map_err(StreamError::Decrypt)?;
+            let aad = self.associated_data(self.received, matches!(self.side, Side::Listener));
+            let frame = open(self.keyring.as_ref(), &aad, &packet).map_err(StreamError::Decrypt)?;
             self.received += 1;
             let (last, chunk) = frame.split_first().ok_or(StreamError::Decrypt(DecryptError::Foreign))?;
             if message.len() + chunk.len() > max {
@@ -177,10 +177,10 @@ fn random() -> Result<Vec<u8>, StreamError> {
 async fn write_frame<S: AsyncWrite + Unpin>(
     stream: &mut S,
     keyring: Option<&Keyring>,
-    associated: &[u8],
+    aad: &[u8],
     bytes: &[u8],
 ) -> Result<(), StreamError> {
-    let packet = seal(keyring, associated, bytes).ok_or_else(|| std::io::Error::other("cannot encrypt a frame"))?;
+    let packet = seal(keyring, aad, bytes).ok_or_else(|| std::io::Error::other("cannot encrypt a frame"))?;
     write_bytes(stream, &packet).await
 }
 

@@ -124,14 +124,14 @@ pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMa
     }
     // Heredocs and the ends of comments must not depend on the editor that saved the file.
     let text = text.replace("\r\n", "\n");
-    let lower = Lowerer { file: File::new(file, &text), numbers };
+    let lowerer = Lowerer { file: File::new(file, &text), numbers };
     // These files are HCL1 by origin, where `${` and `%{` are ordinary text. HCL2 would interpret them.
     let has_templates = text.contains("${") || text.contains("%{");
     // Only the HCL1 parser ends a comment at a lone CR, which a file with mixed line ends may have.
     if !has_templates
         && !text.contains('\r')
         && let Ok(body) = native::parse_body(&text)
-        && let Ok(entries) = lower.body(&body, 0)
+        && let Ok(entries) = lowerer.body(&body, 0)
     {
         return Ok(entries);
     }
@@ -141,9 +141,9 @@ pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMa
             hcl1::NOT_A_VALUE => error.detail.clone(),
             _ => format!("invalid HCL: {}", error.detail),
         };
-        DataError { position: lower.position(error.span), message: with_hint(message, error.suggestion.clone()) }
+        DataError { position: lowerer.position(error.span), message: with_hint(message, error.suggestion.clone()) }
     })?;
-    lower.body(&body, 0)
+    lowerer.body(&body, 0)
 }
 
 fn with_hint(message: String, hint: Option<String>) -> String {

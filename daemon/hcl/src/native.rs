@@ -178,10 +178,10 @@ impl Lowerer<'_> {
                     text: Arc::from(text),
                 }))
             }
-            edit::Expression::Conditional(form) => Kind::Conditional(Box::new((
-                self.expression(&form.cond_expr)?,
-                self.expression(&form.true_expr)?,
-                self.expression(&form.false_expr)?,
+            edit::Expression::Conditional(expr) => Kind::Conditional(Box::new((
+                self.expression(&expr.cond_expr)?,
+                self.expression(&expr.true_expr)?,
+                self.expression(&expr.false_expr)?,
             ))),
             edit::Expression::FuncCall(call) => self.call(call)?,
             edit::Expression::Traversal(traversal) => self.traversal(traversal, expression.span())?,
@@ -199,14 +199,14 @@ impl Lowerer<'_> {
                     Box::new((self.expression(&operation.lhs_expr)?, self.expression(&operation.rhs_expr)?)),
                 )
             }
-            edit::Expression::ForExpr(form) => Kind::For(Box::new(For {
-                key_name: form.intro.key_var.as_ref().map(|name| Arc::from(name.as_str())),
-                value_name: Arc::from(form.intro.value_var.as_str()),
-                collection: self.expression(&form.intro.collection_expr)?,
-                key: form.key_expr.as_ref().map(|key| self.expression(key)).transpose()?,
-                value: self.expression(&form.value_expr)?,
-                condition: form.cond.as_ref().map(|condition| self.expression(&condition.expr)).transpose()?,
-                group: form.grouping,
+            edit::Expression::ForExpr(expr) => Kind::For(Box::new(For {
+                key_name: expr.intro.key_var.as_ref().map(|name| Arc::from(name.as_str())),
+                value_name: Arc::from(expr.intro.value_var.as_str()),
+                collection: self.expression(&expr.intro.collection_expr)?,
+                key: expr.key_expr.as_ref().map(|key| self.expression(key)).transpose()?,
+                value: self.expression(&expr.value_expr)?,
+                condition: expr.cond.as_ref().map(|condition| self.expression(&condition.expr)).transpose()?,
+                group: expr.grouping,
             })),
         };
         Ok(self.wrap(kind, span))

@@ -224,7 +224,7 @@ impl Scanner<'_> {
             }
             b'\\' => self.pos += 2,
             b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.pos += 3,
-            b'$' | b'%' if next == b'{' => self.sequence()?,
+            b'$' | b'%' if next == b'{' => self.template_sequence()?,
             b'\n' => {
                 let opened_at = self.open.last().map_or(0, |(_, offset)| *offset);
                 let span = Span::new(opened_at, self.pos);
@@ -272,7 +272,7 @@ impl Scanner<'_> {
     }
 
     /// Scans `${` or `%{`. A directive is tracked until its closing directive.
-    fn sequence(&mut self) -> ParseResult<()> {
+    fn template_sequence(&mut self) -> ParseResult<()> {
         if self.peek(0) == b'%' {
             let rest = self.source.get(self.pos + 2..).unwrap_or_default();
             let rest = rest.strip_prefix('~').unwrap_or(rest).trim_start();
@@ -330,7 +330,7 @@ impl Scanner<'_> {
         match byte {
             b'\n' => self.next_line(start, end)?,
             b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.pos += 3,
-            b'$' | b'%' if next == b'{' => self.sequence()?,
+            b'$' | b'%' if next == b'{' => self.template_sequence()?,
             _ => self.pos += 1,
         }
         Ok(())

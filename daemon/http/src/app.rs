@@ -97,7 +97,7 @@ pub struct App {
     /// Static facts about the agent.
     pub info: Arc<AgentInfo>,
     /// Operations provided by the agent binary.
-    pub control: Arc<dyn AgentHandle>,
+    pub agent_handle: Arc<dyn AgentHandle>,
     /// Cached responses.
     pub cache: Arc<Cache>,
     /// Resolves tokens.

@@ -104,7 +104,7 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
         return Ok(UNRESTRICTED.clone());
     }
     let grant = resolve(app, secret).await?;
-    let (cache_key, acl) = app.authorizer.rules.get_with_id(&grant);
+    let (cache_key, acl) = app.authorizer.acl_cache.get_with_id(&grant);
     Ok(Authorization { grant, acl, cache_key, secret_id: Redacted(secret.to_owned()) })
 }
 
@@ -144,10 +144,12 @@ pub(crate) async fn enforce(
 
 /// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
 /// its data.
-fn caller_node_runs_job(app: &App, caller: &Authorization, id: &str) -> bool {
-    let (Some(node), Some(server), Ok(id)) = (caller.grant.node, &app.server, id.parse()) else { return false };
+fn caller_node_runs_job(app: &App, caller: &Authorization, alloc_id: &str) -> bool {
+    let (Some(node), Some(server), Ok(alloc_id)) = (caller.grant.node, &app.server, alloc_id.parse()) else {
+        return false;
+    };
     let state = server.state();
-    state.allocation(id).is_some_and(|requested| {
+    state.allocation(alloc_id).is_some_and(|requested| {
         state
             .allocations_by_node(node)
             .any(|allocation| (&allocation.namespace, &allocation.job_id) == (&requested.namespace, &requested.job_id))

@@ -46,9 +46,13 @@ pub async fn query<T>(
         let watcher = server.watch(keys.iter().cloned());
         let (index, value) = read()?;
         if index > min_index || Instant::now() >= deadline {
-            return Ok((meta(index), value)); } let changed = async move {
+            return Ok((meta(index), value));
+        }
+        let changed = async move {
             // After a timeout, the next iteration returns the current data.
-            let _timed_out = tokio::time::timeout_at(deadline, watcher.changed()).await; }; req.wait_or_park(deadline, changed).await;
+            let _timed_out = tokio::time::timeout_at(deadline, watcher.changed()).await;
+        };
+        req.wait_or_park(deadline, changed).await;
     }
 }
 
@@ -83,12 +87,15 @@ pub async fn scan_query<T: Send + 'static>(
         if min_index == 0 || index > min_index || Instant::now() >= deadline {
             return Ok((Meta::new(server, req, index), state, value));
         }
-        let scanned_at = max_index(&state, tables);
+        let scanned_index = max_index(&state, tables);
         // Do not pin an old state while waiting.
         drop((state, value));
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
-        let changed = async move { wait_for_round(&server, &cache, tables, scanned_at, deadline).await;
-            tokio::time::sleep_until(next_scan.min(deadline)).await; }; req.wait_or_park(deadline, changed).await;
+        let changed = async move {
+            wait_for_round(&server, &cache, tables, scanned_index, deadline).await;
+            tokio::time::sleep_until(next_scan.min(deadline)).await;
+        };
+        req.wait_or_park(deadline, changed).await;
     }
 }
 
@@ -191,11 +198,11 @@ pub fn serialize_page<T: serde::Serialize>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::parameters;
+    use crate::request::parse_query;
 
     #[test]
     fn only_identical_requests_share_a_cache_key() {
-        let key_for = |query: &str| cache_key("jobs", 0, &parameters(query).unwrap());
+        let key_for = |query: &str| cache_key("jobs", 0, &parse_query(query).unwrap());
         assert_eq!(key_for("prefix=a&index=7&wait=5s"), key_for("prefix=a"));
         assert_ne!(key_for("namespace=a%26prefix%3Db"), key_for("namespace=a&prefix=b"));
     }

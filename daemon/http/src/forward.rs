@@ -156,19 +156,19 @@ pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<Dispat
     let Some(forwarder) = &app.forwarder else { return Ok(Dispatched::Local(request)) };
     let query = request.uri().query().unwrap_or_default();
     let hops = hop_count(request.headers());
-    let (region, server) = (decoded_parameter(query, "region"), decoded_parameter(query, "server_id"));
+    let (region, server_id) = (decoded_parameter(query, "region"), decoded_parameter(query, "server_id"));
     let info = RequestInfo {
         method: request.method(),
         path: request.uri().path(),
         region: &region,
         stale: parameter(query, "stale").is_some_and(enables_stale),
         node_ref: node_ref(app, request.uri().path(), query),
-        server: &server,
+        server_id: &server_id,
         hops,
     };
     let destination = match choose_target(&info, forwarder.role(), &app.info.region) {
         Target::Local => return Ok(Dispatched::Local(request)),
-        Target::AfterReadIndex => return after_read_index(forwarder, request).await,
+        Target::AfterReadIndex => return serve_after_read_index(forwarder, request).await,
         Target::Leader => Destination::Leader,
         Target::AnyServer => Destination::AnyServer,
         Target::Server(name) => Destination::Server(name.to_owned()),
@@ -192,7 +192,10 @@ enum Destination {
     Region(String),
 }
 
-async fn after_read_index(forwarder: &Arc<dyn Forwarder>, request: Request<Body>) -> Result<Dispatched, ApiError> {
+async fn serve_after_read_index(
+    forwarder: &Arc<dyn Forwarder>,
+    request: Request<Body>,
+) -> Result<Dispatched, ApiError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match forwarder.catch_up().await {
@@ -220,9 +223,9 @@ pub(crate) async fn to_region(app: &App, region: String, req: ApiRequest, body: 
 /// Forwards a request to a node that is named only in its body.
 pub(crate) async fn to_node(app: &App, id: NodeId, req: ApiRequest, body: Bytes) -> ApiResult {
     let separator = if req.uri.query().is_some() { '&' } else { '?' };
-    let address: Uri = format!("{}{separator}node_id={id}", req.uri).parse().map_err(|_| ApiError::unknown_path())?;
+    let uri: Uri = format!("{}{separator}node_id={id}", req.uri).parse().map_err(|_| ApiError::unknown_path())?;
     let mut request = Request::new(Body::from(body));
-    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, address, req.headers);
+    (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, uri, req.headers);
     match dispatch(app, request).await? {
         Dispatched::Forwarded(response) => Ok(response),
         Dispatched::Local(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
@@ -446,32 +449,32 @@ fn node_ref(app: &App, path: &str, query: &str) -> NodeRef {
     if route::is_action(path) {
         return node_ref_for_allocation(app, parameter(query, "allocID").unwrap_or_default());
     }
-    let checks =
+    let checks_path =
         || path.strip_prefix("/v1/").filter(|rest| rest.starts_with("allocation/") && rest.ends_with("/checks"));
-    let Some(rest) = path.strip_prefix("/v1/client/").or_else(checks) else {
+    let Some(rest) = path.strip_prefix("/v1/client/").or_else(checks_path) else {
         let is_agent_path = path.starts_with("/v1/agent/") || path == "/v1/metrics";
-        return if is_agent_path { named_node(app, query) } else { NodeRef::NoNode };
+        return if is_agent_path { node_ref_from_query(app, query) } else { NodeRef::NoNode };
     };
     let mut parts = rest.split('/');
     let id = match (parts.next(), parts.next(), parts.next()) {
         (Some("allocation"), Some(id), _) | (Some("fs"), Some(_), Some(id)) => id,
-        _ => return named_node(app, query),
+        _ => return node_ref_from_query(app, query),
     };
     node_ref_for_allocation(app, id)
 }
 
 fn node_ref_for_allocation(app: &App, id: &str) -> NodeRef {
-    let Ok(id) = id.parse::<AllocationId>() else { return NodeRef::Unknown };
+    let Ok(id) = id.parse::<AllocationId>() else { return NodeRef::UnknownAllocation };
     if app.client.as_ref().is_some_and(|client| client.allocation_status(id).is_ok()) {
         return NodeRef::ThisNode;
     }
     match app.server.as_ref().and_then(|server| server.state().allocation(id).map(|found| found.node_id)) {
         Some(node) => node_ref_for_id(app, node),
-        None => NodeRef::Unknown,
+        None => NodeRef::UnknownAllocation,
     }
 }
 
-fn named_node(app: &App, query: &str) -> NodeRef {
+fn node_ref_from_query(app: &App, query: &str) -> NodeRef {
     match parameter(query, "node_id").filter(|id| !id.is_empty()).map(str::parse::<NodeId>) {
         None => NodeRef::NoNode,
         Some(Ok(id)) => node_ref_for_id(app, id),

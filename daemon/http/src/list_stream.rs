@@ -79,15 +79,15 @@ where
     W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>> + Send + 'static,
 {
     let writer = ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, write, stage: Stage::Start };
-    let (reader, reader_dropped) = oneshot::channel::<()>();
+    let (reader_guard, reader_dropped) = oneshot::channel::<()>();
     // The timeout runs in its own task. A stalled reader never polls the body, which would pin the state forever.
     tasks.spawn(TaskKind::Request, async move {
         let _timed_out = tokio::time::timeout(READ_TIMEOUT, reader_dropped).await;
         drop(state);
     });
-    let chunks = stream::unfold((writer, reader), |(mut writer, reader)| async move {
+    let chunks = stream::unfold((writer, reader_guard), |(mut writer, reader_guard)| async move {
         let chunk = writer.next_chunk()?;
-        Some((chunk, (writer, reader)))
+        Some((chunk, (writer, reader_guard)))
     });
     Body::from_stream(chunks.fuse())
 }

@@ -30,7 +30,7 @@ use crate::error::ApiError;
 use crate::forward::{self, Dispatched};
 use crate::linger::LingeringStream;
 use crate::park::{self, ParkHandle};
-use crate::request::{ApiRequest, parameters};
+use crate::request::{ApiRequest, parse_query};
 use crate::{request_log, route};
 
 /// The timeout for a request head, and for an idle connection. It exceeds clients' idle timeouts (90 s in Go), so that
@@ -85,7 +85,7 @@ pub struct Listener {
 impl Listener {
     /// Binds an address. Port 0 picks a free port.
     pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
-        let bound = async {
+        let bind_future = async {
             let socket = nomadd_runtime::listen::bind(address).await?;
             // Accepted connections inherit these options.
             setsockopt(&socket, sockopt::KeepAlive, &true)?;
@@ -94,7 +94,7 @@ impl Listener {
             let address = socket.local_addr()?;
             Ok(Self { socket, address })
         };
-        bound.await.map_err(|source| ListenError { address, source })
+        bind_future.await.map_err(|source| ListenError { address, source })
     }
     /// The address that is bound.
     pub fn address(&self) -> SocketAddr {
@@ -109,7 +109,7 @@ pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<Trust>) +
 /// Serves the API until the runtime is shut down.
 pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvider>) {
     let tasks = app.runtime.tasks.clone();
-    let shared = ListenerState::new(app);
+    let listener_state = ListenerState::new(app);
     let limiter = ConnectionLimiter::new(limits.connections_per_client);
     tasks.clone().spawn(TaskKind::HttpListener, async move {
         loop {
@@ -130,7 +130,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvid
                     continue;
                 }
             };
-            let (shared, limiter) = (Arc::clone(&shared), limiter.clone());
+            let (listener_state, limiter) = (Arc::clone(&listener_state), limiter.clone());
             // Each response is a single write, so Nagle's algorithm would only delay it.
             let _unsupported = socket.set_nodelay(true);
             let tls = tls.clone();
@@ -142,9 +142,9 @@ pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvid
                 match slot {
                     None => reject_connection(socket),
                     Some(_slot) => match tls {
-                        None => serve_connection(socket, shared).await,
+                        None => serve_connection(socket, listener_state).await,
                         // Boxed, because the handshake future is larger than that of an idle connection.
-                        Some(tls) => Box::pin(serve_tls(socket, tls, limits.handshake_timeout, shared)).await,
+                        Some(tls) => Box::pin(serve_tls(socket, tls, limits.handshake_timeout, listener_state)).await,
                     },
                 }
             });
@@ -156,7 +156,12 @@ pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvid
 const TLS_RECORD: u8 = 0x16;
 
 /// Serves HTTPS. A plain HTTP request gets an explanatory 400, as in Nomad.
-async fn serve_tls(socket: TcpStream, tls: TlsProvider, handshake_timeout: Duration, shared: Arc<ListenerState>) {
+async fn serve_tls(
+    socket: TcpStream,
+    tls: TlsProvider,
+    handshake_timeout: Duration,
+    listener_state: Arc<ListenerState>,
+) {
     const PLAINTEXT_RESPONSE: &[u8] =
         b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
     let mut first_byte = [0];
@@ -180,7 +185,7 @@ async fn serve_tls(socket: TcpStream, tls: TlsProvider, handshake_timeout: Durat
     let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket);
     match tokio::time::timeout(handshake_timeout, handshake).await {
         Ok(Ok(stream)) => tokio::select! {
-            () = serve_connection(stream, shared) => {}
+            () = serve_connection(stream, listener_state) => {}
             () = trust.revoked() => {}
         },
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
@@ -239,7 +244,10 @@ impl ListenerState {
 }
 
 /// Serves one connection.
-async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, shared: Arc<ListenerState>) {
+async fn serve_connection(
+    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    listener_state: Arc<ListenerState>,
+) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
@@ -247,13 +255,13 @@ async fn serve_connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + '
         .max_buf_size(MAX_HEAD_BYTES)
         .title_case_headers(true);
     park::serve(socket, http, move |request, park_handle| {
-        let shared = Arc::clone(&shared);
+        let listener_state = Arc::clone(&listener_state);
         async move {
             let gzip = accepts_gzip(request.headers());
             let response_future = async {
                 let started = park_handle.as_ref().map_or_else(Instant::now, |park_handle| park_handle.started);
                 let (method, uri) = (request.method().clone(), request.uri().clone());
-                let response = handle(&shared, request, park_handle).await;
+                let response = handle(&listener_state, request, park_handle).await;
                 request_log::log(&method, &uri, response.status(), started.elapsed());
                 response
             };
@@ -417,11 +425,11 @@ fn is_cross_origin_write(
 
 /// Handles every request: origin check, forwarding, routing and response headers.
 async fn handle(
-    shared: &ListenerState,
+    listener_state: &ListenerState,
     request: hyper::Request<hyper::body::Incoming>,
     park_handle: Option<ParkHandle>,
 ) -> Response<Body> {
-    let ListenerState { app, response_headers, needs_token } = shared;
+    let ListenerState { app, response_headers, needs_token } = listener_state;
     if is_cross_origin_write(request.method(), request.uri().path(), request.headers(), response_headers) {
         return ApiError::forbidden(CROSS_ORIGIN_ERROR).into_response();
     }
@@ -451,7 +459,7 @@ async fn handle(
         let req = ApiRequest {
             method: parts.method,
             uri: parts.uri.clone(),
-            parameters: parameters(parts.uri.query().unwrap_or_default())?,
+            parameters: parse_query(parts.uri.query().unwrap_or_default())?,
             headers: parts.headers,
             body: Mutex::new(body),
             upgrade,

@@ -88,7 +88,7 @@ struct Parking {
 
 #[derive(Default)]
 struct ParkingState {
-    offered: Option<ParkedRequest>,
+    pending_park: Option<ParkedRequest>,
     /// The start and the deadline of the parked request that is read next.
     replay: Option<(Instant, Instant)>,
 }
@@ -118,7 +118,7 @@ impl Parking {
 
     /// Takes the request that is waiting to be parked, once all earlier responses are flushed.
     fn take(&self) -> Option<ParkedRequest> {
-        if self.unflushed.load(Ordering::Relaxed) { None } else { self.state().offered.take() }
+        if self.unflushed.load(Ordering::Relaxed) { None } else { self.state().pending_park.take() }
     }
 }
 
@@ -132,21 +132,21 @@ impl ParkHandle {
             && request.uri().query().is_some_and(|query| query.split('&').any(is_blocking_index))
             && request.body().is_end_stream()
             && ![header::UPGRADE, header::EXPECT].iter().any(|name| request.headers().contains_key(name));
-        let head = is_replayable.then(|| head(request)).flatten()?;
+        let head = is_replayable.then(|| serialize_head(request)).flatten()?;
         Some(Self { parking: Arc::clone(parking), head, started: started.unwrap_or_else(Instant::now), deadline })
     }
 
     /// Awaits `wait` until the connection parks the request. In that case this never returns, and the request is
     /// replayed.
     pub(crate) async fn wait_or_park(&self, deadline: Instant, wait: WaitFuture) {
-        self.parking.state().offered =
+        self.parking.state().pending_park =
             Some(ParkedRequest { head: Arc::clone(&self.head), started: self.started, deadline, wait });
         poll_fn(|context| {
             let mut state = self.parking.state();
-            let Some(parked) = &mut state.offered else { return Poll::Pending };
+            let Some(parked) = &mut state.pending_park else { return Poll::Pending };
             let done = parked.wait.as_mut().poll(context);
             if done.is_ready() {
-                state.offered = None;
+                state.pending_park = None;
             }
             done
         })
@@ -155,7 +155,7 @@ impl ParkHandle {
 }
 
 /// Serializes the head of a request.
-fn head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
+fn serialize_head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
     let version = if request.version() == Version::HTTP_10 { "1.0" } else { "1.1" };
     let mut head = Vec::with_capacity(512);
     write!(head, "{} {} HTTP/{version}\r\n", request.method(), request.uri()).ok()?;

@@ -22,10 +22,10 @@ use crate::route::Access;
 
 /// The largest body of an ordinary request, in bytes.
 const MAX_BODY_BYTES: usize = 16 << 20;
-/// The largest body that is read without a permit from `LARGE_BODIES`, in bytes.
+/// The largest body that is read without a permit from `LARGE_BODY_PERMITS`, in bytes.
 const SMALL_BODY_BYTES: usize = 1 << 20;
 /// How many larger bodies are read at the same time.
-static LARGE_BODIES: Semaphore = Semaphore::const_new(4);
+static LARGE_BODY_PERMITS: Semaphore = Semaphore::const_new(4);
 /// The largest snapshot that may be restored, in bytes.
 pub const MAX_SNAPSHOT_BYTES: usize = 2 << 30;
 /// How long a client may take to send a body.
@@ -125,8 +125,8 @@ impl ApiRequest {
         Scope::new(self.namespace(), self.rule, &self.authorization)
     }
     /// The namespace of a write: the parameter, else the body's, else `default`.
-    pub fn namespace_for(&self, body: Option<&str>) -> Text {
-        match (self.parameter("namespace"), body) {
+    pub fn namespace_for(&self, body_namespace: Option<&str>) -> Text {
+        match (self.parameter("namespace"), body_namespace) {
             (Some(from_query), _) if !from_query.is_empty() => Text::from(from_query),
             (_, Some(from_body)) if !from_body.is_empty() => Text::from(from_body),
             _ => Text::from("default"),
@@ -217,7 +217,7 @@ async fn collect(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
             return Err(too_large());
         }
         if length > SMALL_BODY_BYTES && permit.is_none() {
-            permit = LARGE_BODIES.acquire().await.ok();
+            permit = LARGE_BODY_PERMITS.acquire().await.ok();
         }
         // Most bodies arrive in one chunk, which needs no copy.
         if first_chunk.is_empty() && buffer.is_empty() {
@@ -295,7 +295,7 @@ fn count_objects(json: &[u8]) -> usize {
 }
 
 /// Parses a query string; `+` is a space.
-pub fn parameters(query: &str) -> Result<Vec<(String, String)>, ApiError> {
+pub fn parse_query(query: &str) -> Result<Vec<(String, String)>, ApiError> {
     let mut parameters = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         if parameters.len() == MAX_PARAMETERS {

@@ -34,13 +34,13 @@ const LOGGED_PARAMETERS: &[&str] = &[
 
 /// Logs a request whose response head is ready. The line has Nomad's module and text, which log tools match.
 pub fn log(method: &Method, uri: &Uri, status: StatusCode, duration: Duration) {
-    tracing::debug!(target: "nomadd_http", %method, path = %Redacted(uri), status = status.as_u16(), ?duration, "request complete");
+    tracing::debug!(target: "nomadd_http", %method, path = %RedactedUri(uri), status = status.as_u16(), ?duration, "request complete");
 }
 
 /// Displays a path and query with unlisted parameter values redacted.
-struct Redacted<'a>(&'a Uri);
+struct RedactedUri<'a>(&'a Uri);
 
-impl fmt::Display for Redacted<'_> {
+impl fmt::Display for RedactedUri<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.0.path())?;
         for (position, pair) in self.0.query().into_iter().flat_map(|query| query.split('&')).enumerate() {
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn only_listed_parameters_keep_their_values() {
-        let logged = |uri: &'static str| Redacted(&Uri::from_static(uri)).to_string();
+        let logged = |uri: &'static str| RedactedUri(&Uri::from_static(uri)).to_string();
         assert_eq!(logged("/v1/jobs"), "/v1/jobs");
         assert_eq!(logged("/ui/?ott=secret"), "/ui/?ott=redacted");
         assert_eq!(

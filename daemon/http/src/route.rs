@@ -80,23 +80,23 @@ fn index_key<'a>(first: Option<&'a str>, second: Option<&'a str>) -> (&'a str, &
 }
 
 /// Whether an undecoded path runs a job action.
-pub(crate) fn is_action(raw: &str) -> bool {
-    raw.starts_with("/v1/job/") && raw.ends_with("/action")
+pub(crate) fn is_action(raw_path: &str) -> bool {
+    raw_path.starts_with("/v1/job/") && raw_path.ends_with("/action")
 }
 
 /// The first route that matches. `path` is `raw_path` with its percent escapes decoded.
-fn find<'a>(raw: &str, path: &'a str) -> Option<(&'static Route, Captures<'a>)> {
-    let segments = Segments::new(raw, path)?;
+fn find<'a>(raw_path: &str, path: &'a str) -> Option<(&'static Route, Captures<'a>)> {
+    let segments = Segments::new(raw_path, path)?;
     let candidates = ROUTE_INDEX.get(&index_key(segments.get(0), segments.get(1)))?;
     candidates.iter().find_map(|(pattern, route)| Some((*route, pattern.matches(&segments)?)))
 }
 
 /// Which agent serves an undecoded path. An unknown API path goes to the servers, which may run a newer release.
-pub(crate) fn served_by(raw: &str) -> ServedBy {
-    let path = percent_encoding::percent_decode_str(raw).decode_utf8().unwrap_or_default();
-    match find(raw, &path) {
+pub(crate) fn served_by(raw_path: &str) -> ServedBy {
+    let path = percent_encoding::percent_decode_str(raw_path).decode_utf8().unwrap_or_default();
+    match find(raw_path, &path) {
         Some((route, _)) => route.served_by,
-        None if raw.starts_with("/v1/") => ServedBy::State,
+        None if raw_path.starts_with("/v1/") => ServedBy::State,
         None => ServedBy::Local,
     }
 }
@@ -124,9 +124,9 @@ pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiRes
 mod tests {
     use super::*;
 
-    fn match_route(raw: &str) -> Option<(&'static str, [String; 2])> {
-        let path = percent_encoding::percent_decode_str(raw).decode_utf8().unwrap();
-        find(raw, &path).map(|(route, captures)| (route.pattern, captures.map(str::to_owned)))
+    fn match_route(raw_path: &str) -> Option<(&'static str, [String; 2])> {
+        let path = percent_encoding::percent_decode_str(raw_path).decode_utf8().unwrap();
+        find(raw_path, &path).map(|(route, captures)| (route.pattern, captures.map(str::to_owned)))
     }
 
     #[test]

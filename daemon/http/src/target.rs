@@ -30,7 +30,7 @@ pub enum NodeRef {
     /// Another node.
     Node(NodeId),
     /// An allocation that this agent does not know.
-    Unknown,
+    UnknownAllocation,
 }
 
 /// The parts of a request that decide its target.
@@ -47,7 +47,7 @@ pub struct RequestInfo<'a> {
     /// The node that the request refers to.
     pub node_ref: NodeRef,
     /// The `server_id` parameter, or "".
-    pub server: &'a str,
+    pub server_id: &'a str,
     /// How many times the request has been forwarded.
     pub hops: u8,
 }
@@ -72,7 +72,7 @@ pub enum Target<'a> {
 }
 
 /// Chooses the target of a request that reached an agent with this role in the local region.
-pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, region: &str) -> Target<'a> {
+pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, local_region: &str) -> Target<'a> {
     let is_client = role == AgentRole::Client;
     // A forwarded request reaches a client-only agent only from a server, and is meant for this node.
     if is_client && info.hops > 0 {
@@ -83,14 +83,14 @@ pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, region: &str) 
         ServedBy::Agent | ServedBy::ServerAgent if info.node_ref != NodeRef::NoNode => {
             return node_target(info, is_client);
         }
-        ServedBy::Agent | ServedBy::ServerAgent if !info.server.is_empty() => {
-            return if is_client { Target::AnyServer } else { Target::Server(info.server) };
+        ServedBy::Agent | ServedBy::ServerAgent if !info.server_id.is_empty() => {
+            return if is_client { Target::AnyServer } else { Target::Server(info.server_id) };
         }
         ServedBy::ServerAgent if is_client => return Target::AnyServer,
         ServedBy::Agent | ServedBy::ServerAgent | ServedBy::Local => return Target::Local,
         _ => {}
     }
-    if !info.region.is_empty() && info.region != region {
+    if !info.region.is_empty() && info.region != local_region {
         return if is_client { Target::AnyServer } else { Target::Region(info.region) };
     }
     let is_read = served_by == ServedBy::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
@@ -114,9 +114,9 @@ fn leader_target<'a>(role: AgentRole) -> Target<'a> {
 fn node_target<'a>(info: &RequestInfo<'a>, is_client: bool) -> Target<'a> {
     match info.node_ref {
         NodeRef::NoNode | NodeRef::ThisNode => Target::Local,
-        NodeRef::Node(_) | NodeRef::Unknown if is_client => Target::AnyServer,
+        NodeRef::Node(_) | NodeRef::UnknownAllocation if is_client => Target::AnyServer,
         NodeRef::Node(id) => Target::Node(id),
-        NodeRef::Unknown => Target::Local,
+        NodeRef::UnknownAllocation => Target::Local,
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
     const NODE: NodeId = NodeId([7; 16]);
 
     fn info<'a>(method: &'a Method, path: &'a str) -> RequestInfo<'a> {
-        RequestInfo { method, path, region: "", stale: false, node_ref: NodeRef::NoNode, server: "", hops: 0 }
+        RequestInfo { method, path, region: "", stale: false, node_ref: NodeRef::NoNode, server_id: "", hops: 0 }
     }
 
     #[track_caller]
@@ -170,10 +170,10 @@ mod tests {
         let logs = info(&Method::GET, "/v1/client/fs/logs/x");
         check(RequestInfo { node_ref: NodeRef::ThisNode, ..logs }, Local, Local, Local, Local);
         check(RequestInfo { node_ref: NodeRef::Node(NODE), ..logs }, Node(NODE), Node(NODE), Node(NODE), AnyServer);
-        check(RequestInfo { node_ref: NodeRef::Unknown, ..logs }, Local, Local, Local, AnyServer);
-        check(RequestInfo { node_ref: NodeRef::Unknown, hops: 2, ..logs }, Local, Local, Local, Local);
+        check(RequestInfo { node_ref: NodeRef::UnknownAllocation, ..logs }, Local, Local, Local, AnyServer);
+        check(RequestInfo { node_ref: NodeRef::UnknownAllocation, hops: 2, ..logs }, Local, Local, Local, Local);
         for path in ["/v1/agent/monitor", "/v1/metrics"] {
-            let to_leader = RequestInfo { server: "leader", ..info(&Method::GET, path) };
+            let to_leader = RequestInfo { server_id: "leader", ..info(&Method::GET, path) };
             check(to_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
             let to_node = RequestInfo { node_ref: NodeRef::Node(NODE), ..info(&Method::GET, path) };
             check(to_node, Node(NODE), Node(NODE), Node(NODE), AnyServer);

@@ -156,7 +156,7 @@ pub fn job_status(state: &State, job: &Job) -> Value {
     let allocations: Vec<Value> = state
         .allocations_by_job(&job.namespace, &job.id)
         .map(|allocation| {
-            let health = allocation.deployment_status.as_ref();
+            let deployment_status = allocation.deployment_status.as_ref();
             json!({
                 "ID": allocation.id,
                 "Group": allocation.task_group,
@@ -166,8 +166,8 @@ pub fn job_status(state: &State, job: &Job) -> Value {
                 "FollowupEvalID": allocation.followup_eval_id,
                 "HasPausedTask": false,
                 "DeploymentStatus": {
-                    "Canary": health.is_some_and(|health| health.canary),
-                    "Healthy": health.and_then(|health| health.healthy),
+                    "Canary": deployment_status.is_some_and(|deployment_status| deployment_status.canary),
+                    "Healthy": deployment_status.and_then(|deployment_status| deployment_status.healthy),
                 },
             })
         })

@@ -78,7 +78,7 @@ pub(crate) enum UnknownNamePolicy {
 }
 
 /// The external inputs of functions, and the evaluation budget.
-pub(crate) struct Host<'a> {
+pub(crate) struct FunctionContext<'a> {
     pub files: Option<&'a dyn Files>,
     pub now: Time,
     pub seed: u64,
@@ -86,7 +86,7 @@ pub(crate) struct Host<'a> {
     counter: Cell<u64>,
 }
 
-impl Host<'_> {
+impl FunctionContext<'_> {
     /// Charges work to the budget, and fails if that is exhausted.
     pub fn charge(&self, bytes: u64) -> Result<(), String> {
         let used_bytes = self.used_bytes.get().saturating_add(bytes);
@@ -108,7 +108,7 @@ impl Host<'_> {
 
 /// Evaluates the expressions of one set of files, with one budget.
 pub(crate) struct Evaluator<'a> {
-    pub host: Host<'a>,
+    pub context: FunctionContext<'a>,
     pub unknown_names: Cell<UnknownNamePolicy>,
     pub variables: RefCell<Option<Value>>,
     pub locals: RefCell<Option<BTreeMap<String, Local<'a>>>>,
@@ -123,7 +123,7 @@ pub(crate) const ALREADY_REPORTED: &str = "";
 impl<'a> Evaluator<'a> {
     pub fn new(files: Option<&'a dyn Files>, now: Time, seed: u64) -> Self {
         Self {
-            host: Host { files, now, seed, used_bytes: Cell::new(0), counter: Cell::new(0) },
+            context: FunctionContext { files, now, seed, used_bytes: Cell::new(0), counter: Cell::new(0) },
             unknown_names: Cell::new(UnknownNamePolicy::KeepAsText),
             variables: RefCell::new(None),
             locals: RefCell::new(None),
@@ -133,7 +133,7 @@ impl<'a> Evaluator<'a> {
     }
 
     pub fn charge(&self, span: Span, bytes: u64) -> ParseResult<()> {
-        self.host
+        self.context
             .charge(bytes)
             .map_err(|detail| Problem::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
     }

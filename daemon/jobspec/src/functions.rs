@@ -22,7 +22,7 @@ pub(crate) use encoding::to_json_string;
 use nomadd_text::nearest;
 
 use crate::diagnostic::{ParseResult, Problem};
-use crate::evaluate::{Evaluator, Host, Scope};
+use crate::evaluate::{Evaluator, FunctionContext, Scope};
 use crate::number::Number;
 use crate::source::Span;
 use crate::tree::Call;
@@ -84,7 +84,7 @@ pub fn names() -> Vec<&'static str> {
 
 /// The evaluated arguments of a call.
 pub(crate) struct Arguments<'a> {
-    pub host: &'a Host<'a>,
+    pub context: &'a FunctionContext<'a>,
     pub values: &'a [Value],
 }
 
@@ -144,7 +144,7 @@ impl Arguments<'_> {
 
     /// Charges work that the size of the result does not reflect.
     pub fn charge(&self, bytes: u64) -> Result<(), FunctionError> {
-        self.host.charge(bytes).map_err(FunctionError::Call)
+        self.context.charge(bytes).map_err(FunctionError::Call)
     }
 }
 
@@ -181,7 +181,7 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     }
     check_argument_count(function, call, values.len(), span)?;
     evaluator.charge(span, values.iter().fold(64, |sum, value| value.size().saturating_add(sum)))?;
-    (function.run)(&Arguments { host: &evaluator.host, values: &values }).map_err(|error| match error {
+    (function.run)(&Arguments { context: &evaluator.context, values: &values }).map_err(|error| match error {
         FunctionError::Argument(index, message) => {
             let name = parameter_name(function, index);
             let argument_span =
@@ -227,9 +227,9 @@ fn check_argument_count(function: &Function, call: &Call, actual: usize, span: S
 
 fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     let try_evaluate = |argument| {
-        let count = evaluator.local_problems.borrow().len();
+        let problem_count = evaluator.local_problems.borrow().len();
         let result = evaluator.evaluate(argument, scope);
-        evaluator.undo_local_problems(count);
+        evaluator.undo_local_problems(problem_count);
         result.or_else(|problem| evaluator.charge(span, SUPPRESSED_ERROR_COST).and(Err(problem)))
     };
     let fail = |detail: &str| {
@@ -248,14 +248,14 @@ fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'
             fail(&format!("no expression succeeded: {}", details.join(" ")))
         }
         ("can", [argument]) => Ok(Value::Bool(try_evaluate(argument).is_ok())),
-        ("convert", [argument, kind]) => {
+        ("convert", [argument, target_type]) => {
             let value = evaluator.evaluate(argument, scope)?;
-            let kind = Type::parse(kind, evaluator)?;
+            let target_type = Type::parse(target_type, evaluator)?;
             evaluator.charge(span, value.size())?;
-            kind.convert(&value).map_err(|mismatch| {
+            target_type.convert(&value).map_err(|mismatch| {
                 let detail = format!(
                     "Invalid value for \"value\" parameter: cannot convert to {}: {}.",
-                    kind.describe(),
+                    target_type.describe(),
                     mismatch.message()
                 );
                 Problem::new(argument.span, "Invalid function argument", detail)

@@ -116,10 +116,15 @@ fn convert_dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> Parse
     }
 }
 
-fn convert_dynamic_blocks(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
+fn convert_dynamic_blocks(
+    kind_member: &Member,
+    content: Content,
+    node: &Node,
+    items: &mut Vec<Item>,
+) -> ParseResult<()> {
     let members = match &node.kind {
         NodeKind::Array(nodes) => {
-            return nodes.iter().try_for_each(|node| convert_dynamic_blocks(kind, content, node, items));
+            return nodes.iter().try_for_each(|node| convert_dynamic_blocks(kind_member, content, node, items));
         }
         NodeKind::Object(members) => members,
         _ => return Ok(()),
@@ -132,10 +137,10 @@ fn convert_dynamic_blocks(kind: &Member, content: Content, node: &Node, items: &
             convert_attribute(member, &mut parts)?;
         }
     }
-    let label = Label { text: kind.name.clone(), span: kind.name_span };
+    let label = Label { text: kind_member.name.clone(), span: kind_member.name_span };
     let block = Block {
         kind: "dynamic".to_owned(),
-        kind_span: kind.name_span,
+        kind_span: kind_member.name_span,
         labels: vec![label],
         brace: node.span,
         body: Body { items: parts },

@@ -38,7 +38,7 @@ pub fn locate(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
 }
 
 fn find_span(body: &Body, error: &TaskError<'_>) -> Option<Span> {
-    let job = Element { find_span: Span::default(), body: Some(body) }.child("job", None)?;
+    let job = Element { span: Span::default(), body: Some(body) }.child("job", None)?;
     // A task directly in the job forms its own group.
     let group = job.child("group", Some(error.group)).unwrap_or(job);
     let mut element = group.child("task", Some(error.task))?;
@@ -46,21 +46,21 @@ fn find_span(body: &Body, error: &TaskError<'_>) -> Option<Span> {
         let Some(child) = element.child(name, None) else { break };
         element = child;
     }
-    Some(element.find_span)
+    Some(element.span)
 }
 
 /// A block or an argument.
 #[derive(Clone, Copy)]
 struct Element<'t> {
     /// The span of its name.
-    find_span: Span,
+    span: Span,
     /// The body, if it is a block.
     body: Option<&'t Body>,
 }
 
 impl<'t> Element<'t> {
     fn from_block(block: &'t Block) -> Self {
-        Self { find_span: block.head(), body: Some(&block.body) }
+        Self { span: block.head(), body: Some(&block.body) }
     }
 
     /// Returns the child with this name and, if given, label, provided that it is unique. A dynamic block matches any
@@ -69,7 +69,7 @@ impl<'t> Element<'t> {
         let has_label = |block: &Block, label: &str| block.labels.first().is_some_and(|first| first.text == label);
         let mut found = self.body?.items.iter().filter_map(|item| match item {
             Item::Attribute(attribute) => {
-                (attribute.name == name).then_some(Self { find_span: attribute.name_span, body: None })
+                (attribute.name == name).then_some(Self { span: attribute.name_span, body: None })
             }
             Item::Block(block) if block.kind == "dynamic" && has_label(block, name) => {
                 Self::from_block(block).child("content", None)

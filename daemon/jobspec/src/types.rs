@@ -99,8 +99,8 @@ impl Type {
                     },
                     "object" => match &argument.kind {
                         Kind::Object(items) => {
-                            let fields = items.iter().map(|(key, kind)| match &key.kind {
-                                Kind::Text(name) => Ok((Arc::clone(name), Field::parse(kind, evaluator)?)),
+                            let fields = items.iter().map(|(key, type_expression)| match &key.kind {
+                                Kind::Text(name) => Ok((Arc::clone(name), Field::parse(type_expression, evaluator)?)),
                                 _ => Err(Problem::new(
                                     key.span,
                                     "Invalid type specification",
@@ -151,9 +151,9 @@ impl Type {
             Self::Text => "string".to_owned(),
             Self::Number => "number".to_owned(),
             Self::Bool => "bool".to_owned(),
-            Self::List(kind) => format!("list of {}", kind.describe()),
-            Self::Set(kind) => format!("set of {}", kind.describe()),
-            Self::Map(kind) => format!("map of {}", kind.describe()),
+            Self::List(element_type) => format!("list of {}", element_type.describe()),
+            Self::Set(element_type) => format!("set of {}", element_type.describe()),
+            Self::Map(element_type) => format!("map of {}", element_type.describe()),
             Self::Tuple(_) => "tuple".to_owned(),
             Self::Object(_) => "object".to_owned(),
         }
@@ -171,42 +171,43 @@ impl Type {
             Self::Text => value.to_text().map(Value::Text).ok_or_else(mismatch_error),
             Self::Number => value.to_number().map(Value::Number).ok_or_else(mismatch_error),
             Self::Bool => value.to_bool().map(Value::Bool).ok_or_else(mismatch_error),
-            Self::List(kind) | Self::Set(kind) => {
+            Self::List(element_type) | Self::Set(element_type) => {
                 let list = value.as_list().ok_or_else(mismatch_error)?;
                 let items = list.items.iter().enumerate();
                 let items = items.map(|(index, item)| {
-                    kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
+                    element_type.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
                 });
                 let mut items = items.collect::<Result<Vec<_>, _>>()?;
-                if matches!(**kind, Self::Any) {
+                if matches!(**element_type, Self::Any) {
                     unify_types(&mut items);
                 }
                 Ok(Value::list(if matches!(self, Self::Set(_)) { ListKind::Set } else { ListKind::List }, items))
             }
-            Self::Map(kind) => {
+            Self::Map(element_type) => {
                 let map = value.as_map().ok_or_else(mismatch_error)?;
                 let items = map.items.iter().map(|(key, item)| {
-                    let item = kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{key:?}]")))?;
+                    let item =
+                        element_type.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{key:?}]")))?;
                     Ok((Arc::clone(key), item))
                 });
                 let (keys, mut items): (Vec<_>, Vec<_>) = items.collect::<Result<Vec<_>, _>>()?.into_iter().unzip();
-                if matches!(**kind, Self::Any) {
+                if matches!(**element_type, Self::Any) {
                     unify_types(&mut items);
                 }
                 Ok(Value::map(MapKind::Map, keys.into_iter().zip(items).collect()))
             }
-            Self::Tuple(kinds) => {
+            Self::Tuple(element_types) => {
                 let list = value.as_list().ok_or_else(mismatch_error)?;
-                if list.items.len() != kinds.len() {
+                if list.items.len() != element_types.len() {
                     return Err(TypeMismatch::new(format!(
                         "tuple of {} elements required, but have {}",
-                        kinds.len(),
+                        element_types.len(),
                         list.items.len()
                     )));
                 }
-                let items = list.items.iter().zip(kinds).enumerate();
-                let items = items.map(|(index, (item, kind))| {
-                    kind.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
+                let items = list.items.iter().zip(element_types).enumerate();
+                let items = items.map(|(index, (item, element_type))| {
+                    element_type.convert(item).map_err(|mismatch| mismatch.prepend_step(&format!("[{index}]")))
                 });
                 Ok(Value::tuple(items.collect::<Result<_, _>>()?))
             }

@@ -93,7 +93,7 @@ impl<'a> Resolver<'_, 'a> {
                 Item::Attribute(attribute) => match attribute.name.as_str() {
                     "default" => default = Some(&attribute.value),
                     "type" => match self.parse_type(&attribute.value) {
-                        Ok(kind) => declaration.value_type = Some(kind),
+                        Ok(value_type) => declaration.value_type = Some(value_type),
                         Err(problem) => self.report(problem),
                     },
                     "description" => {}
@@ -130,14 +130,14 @@ impl<'a> Resolver<'_, 'a> {
         Type::parse(expression, self.evaluator)
     }
 
-    fn evaluate_default(&mut self, expression: &Expression, kind: Option<&Type>) -> Option<Value> {
+    fn evaluate_default(&mut self, expression: &Expression, value_type: Option<&Type>) -> Option<Value> {
         // Other variables are not known yet: a reference would stay in the job as text.
         self.evaluator.unknown_names.set(UnknownNamePolicy::Error);
         let value = self.evaluator.evaluate(expression, &Scope::root(&[]));
         self.evaluator.unknown_names.set(UnknownNamePolicy::KeepAsText);
-        let result = value.and_then(|value| match kind {
+        let result = value.and_then(|value| match value_type {
             None => Ok(value),
-            Some(kind) => kind.convert(&value).map_err(|mismatch| {
+            Some(value_type) => value_type.convert(&value).map_err(|mismatch| {
                 let detail = format!(
                     "This default value is not compatible with the variable's type constraint: {}.",
                     mismatch.message()
@@ -240,11 +240,11 @@ impl<'a> Resolver<'_, 'a> {
     /// Sets a variable from a string. It is literal for strings, numbers and untyped variables, and an expression
     /// otherwise.
     fn set_from_text(&mut self, name: &str, text: &str, origin: &str) {
-        let kind = self.declarations.get(name).and_then(|declaration| declaration.value_type.clone());
+        let value_type = self.declarations.get(name).and_then(|declaration| declaration.value_type.clone());
         let source_name = format!("<value of {origin}>");
-        let value = match &kind {
+        let value = match &value_type {
             None => Ok(Value::text(text)),
-            Some(kind) if kind.is_literal_text() => Ok(Value::text(text)),
+            Some(value_type) if value_type.is_literal_text() => Ok(Value::text(text)),
             Some(_) => native::parse_expression(text, None).and_then(|expression| {
                 self.evaluator.unknown_names.set(UnknownNamePolicy::Error);
                 let value = self.evaluator.evaluate(&expression, &Scope::root(&[]));
@@ -265,7 +265,7 @@ impl<'a> Resolver<'_, 'a> {
         let Some(declaration) = self.declarations.get_mut(name) else { return };
         let converted = match &declaration.value_type {
             None => Ok(value),
-            Some(kind) => kind.convert(&value),
+            Some(value_type) => value_type.convert(&value),
         };
         match converted {
             Ok(value) => declaration.value = Some(value),

@@ -124,14 +124,14 @@ fn every_valid_file_equals_its_golden_json() {
             };
             parsed.job.fill_defaults();
             let actual = serde_json::to_value(&parsed.job).unwrap();
-            let mut found = Vec::new();
+            let mut differences = Vec::new();
             if entry["golden_note"].is_string() {
-                collect_differences("", &without_zero_values(&actual), &without_zero_values(&golden), &mut found);
+                collect_differences("", &without_zero_values(&actual), &without_zero_values(&golden), &mut differences);
             } else {
-                collect_differences("", &actual, &golden, &mut found);
+                collect_differences("", &actual, &golden, &mut differences);
             }
-            if !found.is_empty() {
-                failures.push(format!("{path} ({dialect:?}):\n    {}", found.join("\n    ")));
+            if !differences.is_empty() {
+                failures.push(format!("{path} ({dialect:?}):\n    {}", differences.join("\n    ")));
             }
         }
     }

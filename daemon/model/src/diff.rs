@@ -107,10 +107,10 @@ fn diff_parameterized(
 ) -> Option<ObjectDiff> {
     let required = |config: Option<&ParameterizedJobConfig>| config.and_then(|config| config.meta_required.clone());
     let optional = |config: Option<&ParameterizedJobConfig>| config.and_then(|config| config.meta_optional.clone());
-    let list = Option::unwrap_or_default;
-    let children = diff_string_set("MetaOptional", &list(optional(old)), &list(optional(new)), detail)
+    let or_empty = Option::unwrap_or_default;
+    let children = diff_string_set("MetaOptional", &or_empty(optional(old)), &or_empty(optional(new)), detail)
         .into_iter()
-        .chain(diff_string_set("MetaRequired", &list(required(old)), &list(required(new)), detail))
+        .chain(diff_string_set("MetaRequired", &or_empty(required(old)), &or_empty(required(new)), detail))
         .collect();
     object::diff_block("ParameterizedJob", old, new, &[], children, detail)
 }

@@ -44,7 +44,7 @@ impl TaskGroup {
     /// The features that a node needs to run this group.
     pub fn required_features(&self) -> Vec<Feature> {
         let (tasks, volumes) = (|| self.tasks.iter(), || self.volumes.values());
-        let needs = |feature: &Feature| match feature {
+        let is_required = |feature: &Feature| match feature {
             Feature::Services => !self.services.is_empty() || tasks().any(|task| !task.services.is_empty()),
             Feature::Templates => tasks().any(|task| !task.templates.is_empty()),
             Feature::Csi => {
@@ -63,6 +63,6 @@ impl TaskGroup {
                     || !task.secrets.is_empty()
             }),
         };
-        Feature::ALL.iter().copied().filter(needs).collect()
+        Feature::ALL.iter().copied().filter(is_required).collect()
     }
 }

@@ -21,7 +21,7 @@ impl SecretId {
 impl PartialEq for SecretId {
     /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
-        self.0.iter().zip(&other.0).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
+        self.0.iter().zip(&other.0).fold(0, |differing_bits, (a, b)| differing_bits | (a ^ b)) == 0
     }
 }
 impl Eq for SecretId {}

@@ -36,33 +36,37 @@ impl std::fmt::Display for Difference {
 /// A group that one of the jobs does not have is a difference, called `group`.
 pub fn tasks_updated(old: &Job, new: &Job, group: &str) -> Option<Difference> {
     let group_difference = |setting| Some(Difference { task: None, setting });
-    let (Some(a), Some(b)) = (old.group(group), new.group(group)) else { return group_difference("group") };
-    if a.tasks.len() != b.tasks.len() {
+    let (Some(old_group), Some(new_group)) = (old.group(group), new.group(group)) else {
+        return group_difference("group");
+    };
+    if old_group.tasks.len() != new_group.tasks.len() {
         return group_difference("number of tasks");
     }
-    let EphemeralDisk { migrate, size_mb, sticky } = &a.ephemeral_disk;
-    if (migrate, size_mb, sticky) != (&b.ephemeral_disk.migrate, &b.ephemeral_disk.size_mb, &b.ephemeral_disk.sticky) {
+    let EphemeralDisk { migrate, size_mb, sticky } = &old_group.ephemeral_disk;
+    if (migrate, size_mb, sticky)
+        != (&new_group.ephemeral_disk.migrate, &new_group.ephemeral_disk.size_mb, &new_group.ephemeral_disk.sticky)
+    {
         return group_difference("ephemeral_disk");
     }
-    if networks_updated(&a.networks, &b.networks) {
+    if networks_updated(&old_group.networks, &new_group.networks) {
         return group_difference("network");
     }
-    if consul_updated(a.consul.as_ref(), b.consul.as_ref()) {
+    if consul_updated(old_group.consul.as_ref(), new_group.consul.as_ref()) {
         return group_difference("consul");
     }
-    if a.volumes != b.volumes {
+    if old_group.volumes != new_group.volumes {
         return group_difference("volume");
     }
-    if connect_updated(&a.services, &b.services) {
+    if connect_updated(&old_group.services, &new_group.services) {
         return group_difference("service with connect");
     }
-    if a.restart_policy.render_templates != b.restart_policy.render_templates {
+    if old_group.restart_policy.render_templates != new_group.restart_policy.render_templates {
         return group_difference("restart.render_templates");
     }
-    let new_tasks: BTreeMap<&Text, &Task> = b.tasks.iter().map(|task| (&task.name, task)).collect();
-    a.tasks.iter().find_map(|task| {
+    let new_tasks: BTreeMap<&Text, &Task> = new_group.tasks.iter().map(|task| (&task.name, task)).collect();
+    old_group.tasks.iter().find_map(|task| {
         let setting = match new_tasks.get(&task.name) {
-            Some(other) => task_updated(task, other, (old, a), (new, b)),
+            Some(new_task) => task_updated(task, new_task, (old, old_group), (new, new_group)),
             None => Some("name"),
         };
         setting.map(|setting| Difference { task: Some(task.name.clone()), setting })
@@ -91,7 +95,12 @@ impl TaskGroup {
     }
 }
 
-fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGroup)) -> Option<&'static str> {
+fn task_updated(
+    old_task: &Task,
+    new_task: &Task,
+    old: (&Job, &TaskGroup),
+    new: (&Job, &TaskGroup),
+) -> Option<&'static str> {
     let Task {
         // These are updated in place, or compared separately below.
         actions: _,
@@ -125,38 +134,38 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         user,
         vault,
         volume_mounts,
-    } = a;
+    } = old_task;
     let renders_templates = |task: &Task| task.restart_policy.as_ref().is_some_and(|restart| restart.render_templates);
     let is_container = CONTAINER_DRIVERS.contains(&driver.as_str());
     let comparisons = [
-        ("driver", *driver != b.driver),
-        ("user", *user != b.user),
-        ("config", *config != b.config),
-        ("env", *env != b.env),
-        ("artifact", *artifacts != b.artifacts),
-        ("vault", *vault != b.vault),
-        ("secret", *secrets != b.secrets),
-        ("consul", consul_updated(consul.as_ref(), b.consul.as_ref())),
-        ("template", *templates != b.templates),
-        ("csi_plugin", *csi_plugin_config != b.csi_plugin_config),
-        ("volume_mount", *volume_mounts != b.volume_mounts),
-        ("identity", *identity != b.identity || *identities != b.identities),
-        ("logs.disabled", log_config.disabled != b.log_config.disabled),
+        ("driver", *driver != new_task.driver),
+        ("user", *user != new_task.user),
+        ("config", *config != new_task.config),
+        ("env", *env != new_task.env),
+        ("artifact", *artifacts != new_task.artifacts),
+        ("vault", *vault != new_task.vault),
+        ("secret", *secrets != new_task.secrets),
+        ("consul", consul_updated(consul.as_ref(), new_task.consul.as_ref())),
+        ("template", *templates != new_task.templates),
+        ("csi_plugin", *csi_plugin_config != new_task.csi_plugin_config),
+        ("volume_mount", *volume_mounts != new_task.volume_mounts),
+        ("identity", *identity != new_task.identity || *identities != new_task.identities),
+        ("logs.disabled", log_config.disabled != new_task.log_config.disabled),
         // The executor reads its log limits once, when the task starts.
-        ("logs", !log_config.disabled && *log_config != b.log_config),
-        ("lifecycle", *lifecycle != b.lifecycle),
+        ("logs", !log_config.disabled && *log_config != new_task.log_config),
+        ("lifecycle", *lifecycle != new_task.lifecycle),
         // A container falls back to its image's STOPSIGNAL, which is resolved when it starts.
-        ("kill_signal", is_container && kill_signal.is_empty() != b.kill_signal.is_empty()),
+        ("kill_signal", is_container && kill_signal.is_empty() != new_task.kill_signal.is_empty()),
         ("vault_namespace", vault.is_some() && old.0.vault_namespace != new.0.vault_namespace),
-        ("restart.render_templates", renders_templates(a) != renders_templates(b)),
-        ("network", networks_updated(&resources.networks, &b.resources.networks)),
-        ("resources", resources_updated(resources, &b.resources)),
+        ("restart.render_templates", renders_templates(old_task) != renders_templates(new_task)),
+        ("network", networks_updated(&resources.networks, &new_task.resources.networks)),
+        ("resources", resources_updated(resources, &new_task.resources)),
     ];
     if let Some((setting, _)) = comparisons.into_iter().find(|(_, differs)| *differs) {
         return Some(setting);
     }
-    let is_same_meta = a.meta == b.meta && old.1.meta == new.1.meta && old.0.meta == new.0.meta;
-    (!is_same_meta && old.0.merged_meta(old.1, a) != new.0.merged_meta(new.1, b)).then_some("meta")
+    let is_same_meta = old_task.meta == new_task.meta && old.1.meta == new.1.meta && old.0.meta == new.0.meta;
+    (!is_same_meta && old.0.merged_meta(old.1, old_task) != new.0.merged_meta(new.1, new_task)).then_some("meta")
 }
 
 /// Compares networks as requested, ignoring assigned dynamic port numbers.

@@ -127,10 +127,10 @@ fn golden_jobs_round_trip_unchanged() {
 
 #[test]
 fn golden_jobs_deserialize_in_any_letter_case_and_with_nulls() {
-    let mut state = 7;
+    let mut rng_state = 7;
     for (path, _, golden) in golden_jobs() {
         let expected: Job = serde_json::from_value(golden.clone()).unwrap();
-        let randomized = randomize_case(&golden, &mut state);
+        let randomized = randomize_case(&golden, &mut rng_state);
         let job: Job = serde_json::from_value(randomized).unwrap_or_else(|e| panic!("{path}: {e}"));
         assert_eq!(job, expected, "{path}");
     }

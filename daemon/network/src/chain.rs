@@ -24,7 +24,7 @@ pub struct RuntimeConf {
     pub ports: Vec<PortMapping>,
     /// `CNI_ARGS`, as `KEY=VALUE;…`.
     #[serde(rename = "arguments")]
-    pub format_cni_args: String,
+    pub cni_args: String,
 }
 
 /// The plugin search path and timeout.
@@ -103,16 +103,16 @@ impl Plugins {
         namespace: &Path,
         input: &Value,
     ) -> Result<Vec<u8>, PluginError> {
-        let path = plugin::search_path(&self.directories);
-        let call = PluginEnv {
+        let cni_path = plugin::search_path(&self.directories);
+        let env = PluginEnv {
             command,
             container_id: &runtime_conf.id,
             namespace,
             interface: INTERFACE,
-            arguments: &runtime_conf.format_cni_args,
-            cni_path: &path,
+            arguments: &runtime_conf.cni_args,
+            cni_path: &cni_path,
         };
-        plugin::call(binary, &call, input, self.timeout).await
+        plugin::call(binary, &env, input, self.timeout).await
     }
 }
 
@@ -126,14 +126,14 @@ fn plugin_input(
     let mut input = plugin.clone();
     input.insert("cniVersion".to_owned(), json!(configuration.version));
     input.insert("name".to_owned(), json!(configuration.name));
-    let mut runtime = Map::new();
+    let mut runtime_config = Map::new();
     if plugin.get("capabilities").is_some_and(|capabilities| capabilities["portMappings"] == true)
         && !runtime_conf.ports.is_empty()
     {
-        runtime.insert("portMappings".to_owned(), json!(runtime_conf.ports));
+        runtime_config.insert("portMappings".to_owned(), json!(runtime_conf.ports));
     }
-    if !runtime.is_empty() {
-        input.insert("runtimeConfig".to_owned(), Value::Object(runtime));
+    if !runtime_config.is_empty() {
+        input.insert("runtimeConfig".to_owned(), Value::Object(runtime_config));
     }
     if !previous.is_null() {
         input.insert("prevResult".to_owned(), previous.clone());

@@ -76,8 +76,9 @@ fn parse_dns(value: &Value) -> Option<DNSConfig> {
             .collect();
         (!strings.is_empty()).then_some(strings)
     };
-    let found = DNSConfig { servers: strings("nameservers"), searches: strings("search"), options: strings("options") };
-    (found != DNSConfig::default()).then_some(found)
+    let dns_config =
+        DNSConfig { servers: strings("nameservers"), searches: strings("search"), options: strings("options") };
+    (dns_config != DNSConfig::default()).then_some(dns_config)
 }
 
 #[cfg(test)]
@@ -129,7 +130,7 @@ mod tests {
 
     #[test]
     fn dns_values_cannot_add_lines_to_resolv_conf() {
-        let found = parse_dns(&serde_json::json!({"search": ["a.example", "b\nnameserver 192.0.2.1"]})).unwrap();
-        assert_eq!(found.searches, Some(vec!["a.example".to_owned()]));
+        let dns_config = parse_dns(&serde_json::json!({"search": ["a.example", "b\nnameserver 192.0.2.1"]})).unwrap();
+        assert_eq!(dns_config.searches, Some(vec!["a.example".to_owned()]));
     }
 }

@@ -249,9 +249,9 @@ pub fn plugin_type(plugin: &Map<String, Value>) -> &str {
 
 /// Finds a network by name in a configuration directory.
 pub fn find(directory: &Path, name: &str) -> Result<Configuration, ConfigurationError> {
-    let (found, errors) = load_all(directory)?;
-    let names: Vec<String> = found.iter().map(|configuration| configuration.name.clone()).collect();
-    match found.into_iter().find(|configuration| configuration.name == name) {
+    let (networks, errors) = load_all(directory)?;
+    let names: Vec<String> = networks.iter().map(|configuration| configuration.name.clone()).collect();
+    match networks.into_iter().find(|configuration| configuration.name == name) {
         Some(configuration) => Ok(configuration),
         // An unreadable file may be the one that defines the network, so report it.
         None => Err(errors.into_iter().next().unwrap_or(ConfigurationError::UnknownNetwork {
@@ -278,7 +278,7 @@ pub fn load_all(directory: &Path) -> Result<(Vec<Configuration>, Vec<Configurati
     let mut paths: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(is_config_file).take(MAX_FILES).collect();
     paths.sort();
-    let (mut found, mut errors) = (Vec::<Configuration>::new(), Vec::new());
+    let (mut networks, mut errors) = (Vec::<Configuration>::new(), Vec::new());
     for path in paths {
         let parsed = read_object(&path).and_then(|root| {
             Configuration::assemble(root, |name| plugins_in_subdirectory(directory, name))
@@ -286,12 +286,12 @@ pub fn load_all(directory: &Path) -> Result<(Vec<Configuration>, Vec<Configurati
         });
         match parsed {
             // As in other CNI runtimes, the first file that defines a name wins.
-            Ok(configuration) if found.iter().any(|existing| existing.name == configuration.name) => {}
-            Ok(configuration) => found.push(configuration),
+            Ok(configuration) if networks.iter().any(|existing| existing.name == configuration.name) => {}
+            Ok(configuration) => networks.push(configuration),
             Err(file_error) => errors.push(file_error),
         }
     }
-    Ok((found, errors))
+    Ok((networks, errors))
 }
 
 #[cfg(test)]

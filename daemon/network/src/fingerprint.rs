@@ -33,18 +33,18 @@ pub async fn plugin_versions(plugins: &BTreeMap<String, PathBuf>) -> BTreeMap<St
 
 /// Lists the executables in the directories. The first one with a given name wins.
 pub fn find_plugins(directories: &[PathBuf]) -> BTreeMap<String, PathBuf> {
-    let mut found = BTreeMap::new();
+    let mut plugins = BTreeMap::new();
     for entry in directories.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
         let is_executable = fs::metadata(entry.path())
             .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
         if let (true, Ok(name)) = (
-            is_executable && found.len() < MAX_PLUGINS && !nomadd_fs::is_editor_or_os_file(entry.path()),
+            is_executable && plugins.len() < MAX_PLUGINS && !nomadd_fs::is_editor_or_os_file(entry.path()),
             entry.file_name().into_string(),
         ) {
-            found.entry(name).or_insert_with(|| entry.path());
+            plugins.entry(name).or_insert_with(|| entry.path());
         }
     }
-    found
+    plugins
 }
 
 /// Extracts the version from a plugin's output: `CNI bridge plugin v1.1.1`, or else the last protocol version.

@@ -205,13 +205,13 @@ impl Networks {
     fn lock_active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Attachment>>> {
         self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn pending_teardown(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn lock_pending_teardown(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.pending_teardown.lock().unwrap_or_else(PoisonError::into_inner)
     }
     fn track(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
         let attachment = Arc::new(attachment);
         self.lock_active().insert(id.to_owned(), Arc::clone(&attachment));
-        self.pending_teardown().remove(id);
+        self.lock_pending_teardown().remove(id);
         attachment
     }
 
@@ -279,7 +279,7 @@ impl Networks {
             id: request.id.clone(),
             namespace: if request.mode == Mode::Host { PathBuf::new() } else { directory.join(NAMESPACE_FILE) },
             ports: request.ports.clone(),
-            format_cni_args: request.arguments.clone(),
+            cni_args: request.arguments.clone(),
         };
         let mut record = Record::new(configuration, runtime_conf);
         record.hostname.clone_from(&request.hostname);
@@ -299,8 +299,8 @@ impl Networks {
             }
             Err(mut error) => {
                 let cleanup_error = self.tear_down(&record, &directory).await;
-                if let AttachError::Plugin { cleanup_error: left, .. } = &mut error {
-                    *left = cleanup_error;
+                if let AttachError::Plugin { cleanup_error: cleanup_error_slot, .. } = &mut error {
+                    *cleanup_error_slot = cleanup_error;
                 }
                 Err(error)
             }
@@ -339,8 +339,8 @@ impl Networks {
         for attempt in 1.. {
             let error = match self.run_add(record, &configuration).await {
                 Ok(result) => match cni_result::parse(&result) {
-                    Ok(outcome) => {
-                        record.set_result(outcome);
+                    Ok(parsed) => {
+                        record.set_result(parsed);
                         return Ok(());
                     }
                     Err(reason) => {
@@ -417,7 +417,7 @@ impl Networks {
 
     /// Returns the networks with an incomplete teardown that still forward one of these host ports.
     pub fn pending_teardowns_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
-        let pending = self.pending_teardown().clone();
+        let pending = self.lock_pending_teardown().clone();
         let conflicts = pending.into_iter().filter_map(|id| {
             let record = Record::read(&self.network_dir(&id)).ok()??;
             let port = record.runtime_conf.ports.iter().map(|port| port.host_port).find(|port| ports.contains(port))?;
@@ -431,7 +431,7 @@ impl Networks {
         let directory = self.network_dir(id);
         self.lock_active().remove(id);
         if !directory.exists() {
-            self.pending_teardown().remove(id);
+            self.lock_pending_teardown().remove(id);
             return Ok(());
         }
         let record = Record::read(&directory).map_err(|error| error_chain(&error))?;
@@ -446,11 +446,11 @@ impl Networks {
         let cleanup_error = self.tear_down(&record, &directory).await;
         match cleanup_error {
             None => {
-                self.pending_teardown().remove(id);
+                self.lock_pending_teardown().remove(id);
                 Ok(())
             }
             Some(reason) => {
-                self.pending_teardown().insert(id.to_owned());
+                self.lock_pending_teardown().insert(id.to_owned());
                 Err(reason)
             }
         }
@@ -476,12 +476,12 @@ impl Networks {
             let retry_result = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
             plugin_error = retry_result.err().map(|_| error_chain(&error));
         }
-        let (path, directory, complete) =
+        let (namespace_path, directory, plugins_succeeded) =
             (directory.join(NAMESPACE_FILE), directory.to_owned(), plugin_error.is_none());
         let remove_result = self.runtime.pool.run(move || {
             // Removing the namespace removes its interfaces, even if the plugins failed.
-            namespace::remove(&path).map_err(|error| error_chain(&error))?;
-            if !complete {
+            namespace::remove(&namespace_path).map_err(|error| error_chain(&error))?;
+            if !plugins_succeeded {
                 return Ok(());
             }
             match fs::remove_dir_all(&directory) {
@@ -526,13 +526,13 @@ impl Networks {
     /// Tears down unused networks, retrying until it succeeds: their rules would misroute other allocations' packets.
     pub async fn remove_unused(&self, ids: Vec<String>) {
         // Mark them all first, so that an allocation that gets one of their ports detects the conflict.
-        self.pending_teardown().extend(ids.iter().cloned());
+        self.lock_pending_teardown().extend(ids.iter().cloned());
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let mut is_clean = true;
             for id in &ids {
                 // It may have been torn down or reused in the meantime.
-                if !self.pending_teardown().contains(id) {
+                if !self.lock_pending_teardown().contains(id) {
                     continue;
                 }
                 match self.detach(id).await {

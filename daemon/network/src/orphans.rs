@@ -56,9 +56,9 @@ fn may_be_plugin(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("{directory}/stat")).unwrap_or_default();
     // The fields after the name are state, parent, process group and session.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_ascii_whitespace();
-    let mut is_leader = fields.skip(2).map(|leader| leader.parse() == Ok(pid.as_raw_pid()));
+    let mut is_leader = fields.skip(2).map(|leader_pid| leader_pid.parse() == Ok(pid.as_raw_pid()));
     (is_leader.next(), is_leader.next()) == (Some(true), Some(false))
-        && fs::metadata(directory).is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
+        && fs::metadata(directory).is_ok_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
 /// The container ID of a running process that was started as one of our plugins.

@@ -19,9 +19,9 @@ const MAX_STDOUT: usize = 1 << 20;
 /// How much of a plugin's standard error is kept, in bytes.
 const MAX_STDERR: usize = 16 << 10;
 /// How many characters of a plugin's error are shown.
-const MAX_MESSAGE: usize = 1000;
+const MAX_MESSAGE_CHARS: usize = 1000;
 /// The `PATH` in which plugins find iptables and other tools, independent of the agent's.
-const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const TOOL_SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A host port forwarded into the namespace, with CNI's field names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,7 +167,7 @@ pub async fn run(
     command
         .env_clear()
         .envs(environment)
-        .env("PATH", SEARCH_PATH)
+        .env("PATH", TOOL_SEARCH_PATH)
         .current_dir("/")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -239,7 +239,7 @@ fn error_message(stdout_bytes: &[u8], stderr_prefix: &[u8]) -> String {
         _ => String::from_utf8_lossy(stderr_prefix).into_owned(),
     };
     let line: String =
-        full_text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_MESSAGE).collect();
+        full_text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_MESSAGE_CHARS).collect();
     if line.is_empty() { "it gave no reason".to_owned() } else { line }
 }
 

@@ -48,7 +48,7 @@ pub struct Listeners(Vec<(Protocol, SocketAddr, u64)>);
 impl Listeners {
     /// Reads the listening sockets of these protocols.
     pub fn read(protocols: &[Protocol]) -> Self {
-        let mut found = Vec::new();
+        let mut listeners = Vec::new();
         for protocol in protocols {
             let tables = match protocol {
                 Protocol::Tcp => ["tcp", "tcp6"],
@@ -57,11 +57,11 @@ impl Listeners {
             for name in tables {
                 // `thread-self`, because each test thread runs in its own network namespace.
                 let table = fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default();
-                let lines = table.lines().filter_map(|line| parse_listener(*protocol, line));
-                found.extend(lines.map(|(address, inode)| (*protocol, address, inode)));
+                let entries = table.lines().filter_map(|line| parse_listener(*protocol, line));
+                listeners.extend(entries.map(|(address, inode)| (*protocol, address, inode)));
             }
         }
-        Self(found)
+        Self(listeners)
     }
 
     /// Returns the process that would conflict with a listener on this address and port.
@@ -95,11 +95,11 @@ fn parse_listener(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, _remote, state) = (fields.next()?, fields.next()?, fields.next()?);
     // Only unconnected UDP sockets (state 07) count as listening; a connected one belongs to a client.
-    let expected = match protocol {
+    let listening_state = match protocol {
         Protocol::Tcp => "0A",
         Protocol::Udp => "07",
     };
-    if state != expected {
+    if state != listening_state {
         return None;
     }
     let (ip, port) = local.split_once(':')?;
@@ -180,8 +180,8 @@ mod tests {
     fn loopback_listeners_are_found_by_port() {
         let listeners = ["127.0.0.53:53", "10.0.0.1:53", "[::ffff:127.0.0.1]:53", "[::1]:53", "127.0.0.2:54"];
         let table = Listeners(listeners.map(|text| (Protocol::Udp, text.parse::<SocketAddr>().unwrap(), 0)).into());
-        let found = ["127.0.0.53", "127.0.0.1", "::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        assert_eq!(table.loopback_addresses(&[53, 80]), found);
+        let expected = ["127.0.0.53", "127.0.0.1", "::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        assert_eq!(table.loopback_addresses(&[53, 80]), expected);
     }
 
     #[test]

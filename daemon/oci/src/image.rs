@@ -234,8 +234,8 @@ impl Manifest {
                 || media_type.ends_with("tar.gzip")
                 || media_type.ends_with("tar+zstd");
             if !is_supported {
-                let kind = media_type.chars().take(100).collect();
-                return Err(ImageError::UnsupportedMediaType { digest: *digest, media_type: kind });
+                let truncated_type = media_type.chars().take(100).collect();
+                return Err(ImageError::UnsupportedMediaType { digest: *digest, media_type: truncated_type });
             }
         }
         Ok(())

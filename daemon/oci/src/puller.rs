@@ -213,11 +213,14 @@ impl Puller {
         if let Some(stdin) = &mut request_pipe {
             stdin.write_all(format!("{text}\n").as_bytes()).await.map_err(helper_error)?;
         }
-        let mut lines = BufReader::new(stdout);
+        let mut stdout_reader = BufReader::new(stdout);
         loop {
             let mut line = Vec::new();
-            let read =
-                (&mut lines).take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).await.map_err(helper_error)?;
+            let read = (&mut stdout_reader)
+                .take(MAX_MESSAGE_BYTES as u64)
+                .read_until(b'\n', &mut line)
+                .await
+                .map_err(helper_error)?;
             if read == 0 {
                 return Err(match child.0.take() {
                     Some(child) => unexpected_exit(child).await,

@@ -307,9 +307,9 @@ impl Store {
         manifest: Digest,
         remote_digest: Option<Digest>,
     ) -> Result<(), StoreError> {
-        let name = NameRecord { name: reference.to_string(), manifest, remote_digest };
+        let record = NameRecord { name: reference.to_string(), manifest, remote_digest };
         let path = self.name_path(reference);
-        let text = serde_json::to_vec(&name).map_err(|error| io_error("write", &path)(error.into()))?;
+        let text = serde_json::to_vec(&record).map_err(|error| io_error("write", &path)(error.into()))?;
         files::write_atomic(&self.root.join("tmp"), &path, &text)
     }
 
@@ -320,13 +320,13 @@ impl Store {
     /// Returns the stored record of a name.
     pub fn read_name(&self, reference: &Reference) -> Option<NameRecord> {
         let text = files::read(&self.name_path(reference), 64 << 10).ok()?;
-        serde_json::from_slice(&text).ok().filter(|name: &NameRecord| name.name == reference.to_string())
+        serde_json::from_slice(&text).ok().filter(|record: &NameRecord| record.name == reference.to_string())
     }
 
     /// Returns the image with this name if it is complete, and updates its last use.
     pub fn find(&self, reference: &Reference, platform: &Platform) -> Result<Option<Image>, ImageError> {
-        let Some(name) = self.read_name(reference) else { return Ok(None) };
-        let found = self.image(&name.manifest, platform)?;
+        let Some(record) = self.read_name(reference) else { return Ok(None) };
+        let found = self.image(&record.manifest, platform)?;
         if found.is_some() {
             touch(&self.name_path(reference));
         }
@@ -434,9 +434,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let now = SystemTime::now();
-        let names = ["a", "b", "c"].map(|name| add_image(&store, name, 100));
-        let rootfs_record = crate::rootfs::RootfsRecord::create_for_test(&store, "task", &names[0].0, &amd64());
-        for (age, (reference, _)) in [300, 200, 100].into_iter().zip(&names) {
+        let images = ["a", "b", "c"].map(|name| add_image(&store, name, 100));
+        let rootfs_record = crate::rootfs::RootfsRecord::create_for_test(&store, "task", &images[0].0, &amd64());
+        for (age, (reference, _)) in [300, 200, 100].into_iter().zip(&images) {
             let file = File::options().write(true).open(store.name_path(reference)).unwrap();
             file.set_modified(now - Duration::from_secs(age)).unwrap();
         }
@@ -444,7 +444,7 @@ mod tests {
             let policy = GcPolicy { delay: delay.map(Duration::from_secs), max_bytes: max };
             store.collect_garbage(&policy, now).unwrap().map(|collected| collected.removed_images)
         };
-        let present = || names.each_ref().map(|(_, layer)| store.layer_dir(layer).exists());
+        let present = || images.each_ref().map(|(_, layer)| store.layer_dir(layer).exists());
         assert_eq!(collect(None, None), Some(0));
         assert_eq!(collect(Some(250), None), Some(0), "an image in use is kept");
         assert_eq!(collect(None, Some(250)), Some(1));
@@ -521,8 +521,8 @@ mod tests {
         let store = Store::open(directory.path().join("images")).unwrap();
         let (reference, layer) = add_image(&store, "a", 1);
         crate::rootfs::RootfsRecord::create_for_test(&store, "task", &reference, &amd64());
-        let name = File::options().write(true).open(store.name_path(&reference)).unwrap();
-        name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
+        let name_file = File::options().write(true).open(store.name_path(&reference)).unwrap();
+        name_file.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
         crate::rootfs::release(&store, "task").unwrap();
         let policy = GcPolicy { delay: Some(Duration::from_secs(200)), max_bytes: None };
         assert_eq!(store.collect_garbage(&policy, SystemTime::now()).unwrap().unwrap().removed_images, 0);

@@ -1,5 +1,6 @@
 //! The protocol between the agent and `nomadd-image`: one request on standard input, and one JSON line per event on
-//! standard output. Both sides come from the same build, so the format is not versioned.
+//! standard output. Both sides come from the same build, so the format is not versioned. The serde
+//! attributes keep the field names that release 0.1 uses.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -296,7 +296,9 @@ pub(crate) fn read(
         (Some(error), ..) => Err(error),
         (None, Err(error), _) => Err(SnapshotError::State(error.into())),
         (None, Ok(_), Err(error)) => Err(SnapshotError::Io { operation: "read the snapshot", source: error }),
-        (None, Ok(_), Ok(extra)) if extra > 0 => Err(SnapshotError::Damaged(format!("{extra} bytes follow its tables"))),
+        (None, Ok(_), Ok(extra)) if extra > 0 => {
+            Err(SnapshotError::Damaged(format!("{extra} bytes follow its tables")))
+        }
         (None, Ok(state), Ok(_)) => {
             source.read_trailer()?;
             match state.command_set() {
@@ -308,7 +310,7 @@ pub(crate) fn read(
 }
 
 /// Reads only the header.
-pub(crate) fn header(reader: &mut dyn Read) -> Result<SnapshotHeader, SnapshotError> {
+pub(crate) fn read_header(reader: &mut dyn Read) -> Result<SnapshotHeader, SnapshotError> {
     SnapshotReader::new(reader, u64::MAX).read_header()
 }
 

@@ -52,7 +52,7 @@ enum EntryContent {
 }
 
 fn entry_content(entry: &Entry) -> (LogId, EntryContent) {
-    let entry_content = match &entry.payload {
+    let content = match &entry.payload {
         EntryPayload::Blank => EntryContent::Blank,
         EntryPayload::Membership(membership) => EntryContent::Servers(membership.into()),
         EntryPayload::Normal(proposal) => match RestoreChunk::decode(&proposal.stored).unwrap() {
@@ -63,7 +63,7 @@ fn entry_content(entry: &Entry) -> (LogId, EntryContent) {
             }
         },
     };
-    (entry.log_id, entry_content)
+    (entry.log_id, content)
 }
 
 fn entries() -> Vec<Entry> {
@@ -75,8 +75,8 @@ fn entries() -> Vec<Entry> {
     let payloads: [Payload; 4] = [
         EntryPayload::Membership(membership()),
         EntryPayload::Blank,
-        EntryPayload::Normal(Proposal::stored(stored.into())),
-        EntryPayload::Normal(Proposal::stored(chunk.into())),
+        EntryPayload::Normal(Proposal::from_stored(stored.into())),
+        EntryPayload::Normal(Proposal::from_stored(chunk.into())),
     ];
     payloads
         .into_iter()
@@ -124,13 +124,13 @@ fn write_log(_: &LogContent) -> Vec<u8> {
 fn read_log(bytes: &[u8]) -> LogContent {
     let scratch = Scratch::new("compat");
     std::fs::write(scratch.0.join("0000000001.log"), bytes).unwrap();
-    let (_, found) = open_segments(&scratch.0);
-    assert_eq!(found.torn_bytes, 0);
+    let (_, contents) = open_segments(&scratch.0);
+    assert_eq!(contents.torn_bytes, 0);
     let entry = |position: &crate::log::segments::EntryPosition| {
         let record = &bytes[position.offset as usize..(position.offset + position.length) as usize];
         entry_content(&record::decode_entry(&record[frame::RECORD_HEADER_BYTES..]).unwrap())
     };
-    (found.vote.unwrap(), found.committed, found.positions.iter().map(entry).collect())
+    (contents.vote.unwrap(), contents.committed, contents.positions.iter().map(entry).collect())
 }
 
 /// Messages are compared in encoded form, which proves that no field was dropped.
@@ -141,7 +141,7 @@ fn check_encoded<T: Serialize + DeserializeOwned>(golden: &mut GoldenFiles, name
 }
 
 fn check_messages(golden: &mut GoldenFiles) {
-    let head = Header {
+    let header = Header {
         from: server_id(1),
         to: server_id(2),
         name: "s1.global".into(),
@@ -152,21 +152,21 @@ fn check_messages(golden: &mut GoldenFiles) {
     let vote = WireVote::from(&Vote::new_committed(2, server_id(1)));
     let last = Some(log_id(2, 9).into());
     let rejection = |reason| Rejection { reason, message: "because".into() };
-    let append = AppendHeader { header: head.clone(), stream: 4, sequence: 3, vote, previous: last, committed: last };
+    let append = AppendHeader { header: header.clone(), stream: 4, sequence: 3, vote, previous: last, committed: last };
     let append = write_append(&append, &entries()).unwrap();
     golden.check("append", &[append], Clone::clone, |bytes| {
-        let (head, entries) = read_append(bytes).unwrap();
-        write_append(&head, &entries).unwrap()
+        let (header, entries) = read_append(bytes).unwrap();
+        write_append(&header, &entries).unwrap()
     });
     check_encoded(
         golden,
         "append-answers",
         &[AppendResponse::Success, AppendResponse::Conflict, AppendResponse::HigherVote(vote)],
     );
-    check_encoded(golden, "vote", &[WireVoteRequest { header: head.clone(), vote, last, transfer: true }]);
+    check_encoded(golden, "vote", &[WireVoteRequest { header: header.clone(), vote, last, transfer: true }]);
     check_encoded(golden, "vote-answer", &[WireVoteResponse { vote, granted: true, last }]);
     let data = nomadd_model::Bytes(vec![1, 2, 3]);
-    let chunk = SnapshotChunk { header: head.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
+    let chunk = SnapshotChunk { header: header.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
     check_encoded(golden, "snapshot-piece", &[chunk]);
     check_encoded(
         golden,
@@ -181,11 +181,11 @@ fn check_messages(golden: &mut GoldenFiles) {
         RejectReason::Unavailable,
     ];
     let mut control_messages = vec![
-        ControlMessage::TransferLeader { header: head.clone(), vote, to: server_id(2), last },
-        ControlMessage::Identify { header: head.clone() },
+        ControlMessage::TransferLeader { header: header.clone(), vote, to: server_id(2), last },
+        ControlMessage::Identify { header: header.clone() },
     ];
     control_messages
-        .extend(reasons.map(|reason| ControlMessage::Exclude { header: head.clone(), rejection: rejection(reason) }));
+        .extend(reasons.map(|reason| ControlMessage::Exclude { header: header.clone(), rejection: rejection(reason) }));
     check_encoded(golden, "words", &control_messages);
     let response = ControlResponse {
         id: server_id(2),

@@ -116,7 +116,7 @@ impl DataDir {
     /// Records that the log has held an entry.
     pub(crate) fn mark_member(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if !self.was_member {
-            write_atomic(disk, &self.path.join(MEMBER_FILE), b"the log of this folder held entries\n")?;
+            write_atomic(disk, &self.path.join(MEMBER_FILE), b"the log of this directory held entries\n")?;
             self.was_member = true;
         }
         Ok(())

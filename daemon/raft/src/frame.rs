@@ -197,35 +197,35 @@ mod tests {
         builder.push(7, 1, &[b"first", b" record"]);
         builder.push(7, 2, &[b""]);
         file.extend_from_slice(builder.seal(7, 1));
-        let second = file.len();
+        let second_offset = file.len();
         builder.clear();
         builder.push(7, 1, &[b"second batch"]);
         file.extend_from_slice(builder.seal(7, 2));
-        (file, second)
+        (file, second_offset)
     }
 
     #[test]
     fn batches_round_trip() {
-        let (file, second) = two_batches();
+        let (file, second_offset) = two_batches();
         let first = decode_batch(&file, 0, 7).unwrap();
-        assert_eq!((first.number, first.records.len(), first.end), (1, 2, second));
+        assert_eq!((first.number, first.records.len(), first.end), (1, 2, second_offset));
         assert_eq!(first.records[0].body(&file), b"first record");
-        assert_eq!(decode_batch(&file, second, 7).unwrap().end, file.len());
+        assert_eq!(decode_batch(&file, second_offset, 7).unwrap().end, file.len());
         assert!(decode_batch(&file, 0, 8).is_none(), "another segment's salt");
     }
 
     #[test]
     fn bit_flips_are_detected_and_distinguished_from_a_torn_write() {
-        let (file, second) = two_batches();
+        let (file, second_offset) = two_batches();
         for bit in 0..file.len() * 8 {
             let mut corrupted = file.clone();
             corrupted[bit / 8] ^= 1 << (bit % 8);
-            if bit / 8 < second {
+            if bit / 8 < second_offset {
                 assert!(decode_batch(&corrupted, 0, 7).is_none(), "bit {bit}");
-                assert_eq!(find_batch_after(&corrupted, 1, 7), Some(second));
+                assert_eq!(find_batch_after(&corrupted, 1, 7), Some(second_offset));
             } else {
-                assert!(decode_batch(&corrupted, second, 7).is_none(), "bit {bit}");
-                assert_eq!(find_batch_after(&corrupted, second + 1, 7), None);
+                assert!(decode_batch(&corrupted, second_offset, 7).is_none(), "bit {bit}");
+                assert_eq!(find_batch_after(&corrupted, second_offset + 1, 7), None);
             }
         }
     }

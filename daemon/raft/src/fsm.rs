@@ -35,14 +35,14 @@ pub struct AppliedEntry {
     /// The events, in order.
     pub events: Arc<[Event]>,
     /// The changed allocations that must be pushed to nodes, each with its node.
-    pub assigned: Arc<[(NodeId, AllocationId)]>,
+    pub node_updates: Arc<[(NodeId, AllocationId)]>,
     /// Whether a snapshot replaced the whole state. There are no events for that.
     pub state_replaced: bool,
 }
 
 impl AppliedEntry {
     fn for_replaced_state(index: u64) -> Self {
-        Self { index, events: Arc::default(), assigned: Arc::default(), state_replaced: true }
+        Self { index, events: Arc::default(), node_updates: Arc::default(), state_replaced: true }
     }
 }
 
@@ -96,12 +96,12 @@ impl PublishedState {
         *self.prepared_restore.lock().unwrap_or_else(PoisonError::into_inner) = prepared;
     }
     /// Takes the decoded state of a restore, if this server has it.
-    fn take_prepared_restore(&self, restore: u64) -> Option<State> {
+    fn take_prepared_restore(&self, restore_id: u64) -> Option<State> {
         let mut prepared = self.prepared_restore.lock().unwrap_or_else(PoisonError::into_inner);
-        prepared.take_if(|(id, _)| *id == restore).map(|(_, state)| state)
+        prepared.take_if(|(id, _)| *id == restore_id).map(|(_, state)| state)
     }
     /// Converts a Raft index into the state index that other crates use.
-    pub(crate) fn index_of(&self, raft_index: u64) -> u64 {
+    pub(crate) fn to_state_index(&self, raft_index: u64) -> u64 {
         self.applied.load().state.to_state_index(raft_index)
     }
     /// How many entries are applied, counted from index 0.
@@ -177,7 +177,8 @@ impl Fsm {
         } else {
             let (sender, queue) = mpsc::sync_channel(4);
             std::thread::Builder::new().name("raft-apply".into()).spawn(move || applier.run(&queue))?;
-            Worker::Thread(sender) };
+            Worker::Thread(sender)
+        };
         Ok(Self { published, snapshots, clock, inline, worker, _drop_guard: None })
     }
     /// A handle for openraft. It and its clones hold `drop_guard`.
@@ -185,12 +186,12 @@ impl Fsm {
         Self { _drop_guard: Some(drop_guard), ..self.clone() }
     }
 
-    async fn submit(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
+    async fn submit(&self, build_work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         let exited_error = || io::Error::other("the apply thread has exited");
         match &self.worker {
-            Worker::Thread(queue) => queue.send(work(done)).map_err(|_| exited_error())?,
-            Worker::Inline(applier) => applier.lock().unwrap_or_else(PoisonError::into_inner).process(work(done)),
+            Worker::Thread(queue) => queue.send(build_work(done)).map_err(|_| exited_error())?,
+            Worker::Inline(applier) => applier.lock().unwrap_or_else(PoisonError::into_inner).process(build_work(done)),
         }
         result.await.map_err(|_| {
             let _ignored = self.published.halt_reason.set(
@@ -303,8 +304,8 @@ impl Applier {
                         if subscribers == Subscribers::Present {
                             changes.extend(applied.changes);
                             if !applied.events.is_empty() || !applied.node_updates.is_empty() {
-                                let (events, assigned) = (applied.events.into(), applied.node_updates.into());
-                                notifications.push(AppliedEntry { index, events, assigned, state_replaced: false });
+                                let (events, node_updates) = (applied.events.into(), applied.node_updates.into());
+                                notifications.push(AppliedEntry { index, events, node_updates, state_replaced: false });
                             }
                         }
                         applied.response
@@ -354,16 +355,21 @@ impl Applier {
             let (now, command) = decode_command(proposal, self.command_set).map_err(ApplyError::Unreadable)?;
             return Ok(Some(DecodedEntry::Command(now, command)));
         };
-        Ok(match self.restore_spool.apply_chunk(chunk, |restore| self.published.take_prepared_restore(restore))? {
-            ChunkOutcome::Aborted => None,
-            ChunkOutcome::Incomplete => Some(DecodedEntry::RestoreChunk),
-            ChunkOutcome::Complete { restore, mut state } => {
-                self.published.last_restore_id.store(restore, Ordering::SeqCst);
-                state.restore_at(raft_index, &self.state);
-                self.state = *state;
-                Some(DecodedEntry::Restored)
-            }
-        })
+        Ok(
+            match self
+                .restore_spool
+                .apply_chunk(chunk, |restore_id| self.published.take_prepared_restore(restore_id))?
+            {
+                ChunkOutcome::Aborted => None,
+                ChunkOutcome::Incomplete => Some(DecodedEntry::RestoreChunk),
+                ChunkOutcome::Complete { restore_id, mut state } => {
+                    self.published.last_restore_id.store(restore_id, Ordering::SeqCst);
+                    state.restore_at(raft_index, &self.state);
+                    self.state = *state;
+                    Some(DecodedEntry::Restored)
+                }
+            },
+        )
     }
 
     fn publish(&self, applied: AppliedState) {
@@ -403,13 +409,13 @@ fn drop_in_background(old_state: Arc<AppliedState>) {
     if old_state.state.allocation_count() < 10_000 {
         return;
     }
-    let wait = move || {
+    let wait_and_drop = move || {
         while Arc::strong_count(&old_state) > 1 || Arc::strong_count(&old_state.state) > 1 {
             std::thread::sleep(POLL_INTERVAL);
         }
     };
     // If the thread cannot be spawned, the state is dropped here.
-    drop(std::thread::Builder::new().name("raft-drop".into()).spawn(wait));
+    drop(std::thread::Builder::new().name("raft-drop".into()).spawn(wait_and_drop));
 }
 
 #[cfg(test)]
@@ -436,7 +442,7 @@ mod tests {
             let node = Arc::new(Node { id: NodeId([index; 16]), ..Node::default() });
             let command = Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() });
             let stored = encode_command(Time(1), &command).unwrap();
-            let payload = EntryPayload::Normal(Proposal::stored(stored.into()));
+            let payload = EntryPayload::Normal(Proposal::from_stored(stored.into()));
             let entry = Entry { log_id: log_id(1, index.into()), payload };
             fsm.replay(vec![entry], subscribers).await.unwrap();
         }
@@ -456,17 +462,17 @@ mod tests {
             restore_spool: Spool::new(&snapshots),
             command_set: CommandSet::CURRENT,
         };
-        let mut large = State::new();
+        let mut large_state = State::new();
         // Incompressible data, so that the snapshot needs several chunks.
         let name: String = (0..100_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         let node = Arc::new(Node { id: NodeId([1; 16]), name: name.into(), ..Node::default() });
-        large.apply(1, Time(1), Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
+        large_state.apply(1, Time(1), Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
         let mut saved = Vec::new();
-        crate::archive::write(&large, &SnapshotHeader::default(), &mut saved).unwrap();
+        crate::archive::write(&large_state, &SnapshotHeader::default(), &mut saved).unwrap();
         let chunks: Vec<RestoreChunk> = restore::split_into_chunks(7, &saved).collect();
         let mut apply_chunk = |chunk: &RestoreChunk| {
             let stored = chunk.encode(Time(1)).unwrap();
-            let is_accepted = applier.decode_entry(1, &Proposal::stored(stored.into())).unwrap().is_some();
+            let is_accepted = applier.decode_entry(1, &Proposal::from_stored(stored.into())).unwrap().is_some();
             (is_accepted, applier.restore_spool.is_in_progress())
         };
         assert_eq!(apply_chunk(&chunks[0]), (true, true));

@@ -254,7 +254,7 @@ impl Raft {
             let response = shared.while_leading(response).await.ok_or(ProposeError::Uncertain)?;
             match response {
                 Ok(Ok(ClientWriteResponse { log_id, data, .. })) => {
-                    Ok(Committed { index: shared.published.index_of(log_id.index), response: data })
+                    Ok(Committed { index: shared.published.to_state_index(log_id.index), response: data })
                 }
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Ok(Err(_)) => Err(ProposeError::Uncertain),
@@ -329,7 +329,7 @@ impl Raft {
             let core = self.core()?;
             let options = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(CONTACT_TIMEOUT);
             match core.raft.ensure_linearizable(options).await {
-                Ok(id) => Ok(self.0.shared.published.index_of(id.index())),
+                Ok(id) => Ok(self.0.shared.published.to_state_index(id.index())),
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Err(RaftError::APIError(_)) => Err(ProposeError::NotLeader { leader: None }),
                 Err(RaftError::Fatal(_)) => Err(stopped_error(&self.0.shared)),
@@ -413,9 +413,12 @@ impl Raft {
         let _already_stopped = self.request(|done| NodeRequest::Stop { done }).await;
     }
 
-    async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> NodeRequest) -> Result<T, ProposeError> {
+    async fn request<T>(
+        &self,
+        build_request: impl FnOnce(oneshot::Sender<T>) -> NodeRequest,
+    ) -> Result<T, ProposeError> {
         let (done, result) = oneshot::channel();
-        self.0.requests.send(request(done)).await.map_err(|_| ProposeError::Stopped)?;
+        self.0.requests.send(build_request(done)).await.map_err(|_| ProposeError::Stopped)?;
         result.await.map_err(|_| ProposeError::Stopped)
     }
 }

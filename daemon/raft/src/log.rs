@@ -243,8 +243,8 @@ impl Log {
         self.0.max_removable_index.store(index, Ordering::Relaxed);
     }
     /// Overrides the membership in the entries that are read from now on.
-    pub(crate) fn override_members(&self, members: MembershipOverride) {
-        let _ignored = self.0.membership_override.set(members);
+    pub(crate) fn override_membership(&self, membership: MembershipOverride) {
+        let _ignored = self.0.membership_override.set(membership);
     }
     /// Marks all durable entries as committed, which is correct for a single voter.
     pub(crate) fn commit_all(&self) {
@@ -262,10 +262,10 @@ impl Log {
     }
     async fn enqueue_and_wait(
         &self,
-        request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> WriteRequest,
+        build_request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> WriteRequest,
     ) -> io::Result<()> {
         let (done, result) = oneshot::channel();
-        self.enqueue(request(done));
+        self.enqueue(build_request(done));
         result.await.unwrap_or_else(|_| Err(io::Error::other("the log writer has exited")))
     }
 
@@ -310,7 +310,7 @@ impl Log {
                 let record = bytes.get(start..).unwrap_or_default();
                 let entry = decode_entry(file, *index, *position, record)?;
                 disk_entries.push(match self.0.membership_override.get() {
-                    Some(members) => members.apply_to_entry(entry),
+                    Some(membership) => membership.apply_to_entry(entry),
                     None => entry,
                 });
             }
@@ -337,9 +337,9 @@ fn decode_entry(file: &SegmentFile, index: u64, position: EntryPosition, bytes: 
 
 impl LogView {
     /// Drops the entries that are durable and applied from memory.
-    fn evict_cached(&mut self, applied: u64) {
-        let durable = self.first_index + self.positions.len() as u64;
-        while self.cached_from < applied.min(durable) && self.cached.pop_front().is_some() {
+    fn evict_cached(&mut self, applied_count: u64) {
+        let durable_count = self.first_index + self.positions.len() as u64;
+        while self.cached_from < applied_count.min(durable_count) && self.cached.pop_front().is_some() {
             self.cached_from += 1;
         }
     }
@@ -363,7 +363,7 @@ impl Completion {
 impl LogShared {
     /// The writer thread.
     fn run(&self, mut segments: Segments) {
-        let mut newest = segments.newest_number();
+        let mut newest_segment = segments.newest_number();
         loop {
             let (requests, committed) = {
                 let mut queue = lock(&self.queue);
@@ -376,8 +376,8 @@ impl LogShared {
                 (std::mem::take(&mut queue.requests), queue.committed.take())
             };
             self.process_requests(&mut segments, requests, committed);
-            if segments.newest_number() != newest {
-                newest = segments.newest_number();
+            if segments.newest_number() != newest_segment {
+                newest_segment = segments.newest_number();
                 lock(&self.view).files = segments.files();
             }
         }
@@ -391,9 +391,9 @@ impl LogShared {
             (std::mem::take(&mut queue.requests), queue.committed.take())
         };
         if let Some(segments) = inline_segments.as_mut() {
-            let newest = segments.newest_number();
+            let newest_segment = segments.newest_number();
             self.process_requests(segments, requests, committed);
-            if segments.newest_number() != newest {
+            if segments.newest_number() != newest_segment {
                 lock(&self.view).files = segments.files();
             }
         }
@@ -458,7 +458,7 @@ impl LogShared {
         if changes.is_empty() && completions.is_empty() {
             return;
         }
-        let newest = segments.newest_number();
+        let newest_segment = segments.newest_number();
         let written = match self.write_failure() {
             Some(error) => Err(error),
             None => segments.write(changes),
@@ -468,7 +468,7 @@ impl LogShared {
             Ok(positions) => {
                 self.synced.set(segments.last());
                 let mut view = lock(&self.view);
-                if segments.newest_number() != newest {
+                if segments.newest_number() != newest_segment {
                     view.files = segments.files();
                 }
                 view.positions.extend(positions);

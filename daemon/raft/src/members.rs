@@ -124,7 +124,8 @@ impl Raft {
         }
         self.identify(id, &server).await?;
         self.shared().clear_acknowledged(id);
-        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
+        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, server)])), RemovedVoters::KeepAsLearners)
+            .await
     }
 
     /// Promotes learners to voters. They must have responded recently.
@@ -141,7 +142,8 @@ impl Raft {
                 });
             }
         }
-        self.change_membership(ChangeMembers::AddVoterIds(ids.iter().copied().collect()), Retain::Learners).await
+        self.change_membership(ChangeMembers::AddVoterIds(ids.iter().copied().collect()), RemovedVoters::KeepAsLearners)
+            .await
     }
 
     /// Demotes voters to learners.
@@ -149,7 +151,7 @@ impl Raft {
         self.require_leader()?;
         let ids: BTreeSet<ServerId> = ids.iter().copied().collect();
         self.require_remaining_voter(&ids)?;
-        self.change_membership(ChangeMembers::RemoveVoters(ids), Retain::Learners).await
+        self.change_membership(ChangeMembers::RemoveVoters(ids), RemovedVoters::KeepAsLearners).await
     }
 
     /// Removes a server and notifies it. A leader that removes itself stays leader until another is elected. Fails if
@@ -162,9 +164,10 @@ impl Raft {
             let ids = BTreeSet::from([id]);
             self.require_remaining_voter(&ids)?;
             self.require_remaining_quorum(member).await?;
-            self.change_membership(ChangeMembers::RemoveVoters(ids), Retain::Nothing).await?;
+            self.change_membership(ChangeMembers::RemoveVoters(ids), RemovedVoters::Remove).await?;
         } else {
-            self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), Retain::Learners).await?;
+            self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), RemovedVoters::KeepAsLearners)
+                .await?;
         }
         if id != self.id() {
             let message = format!(
@@ -194,7 +197,8 @@ impl Raft {
                 .await;
             return Err(error);
         }
-        self.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, server)])), Retain::Learners).await
+        self.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, server)])), RemovedVoters::KeepAsLearners)
+            .await
     }
 
     /// Uses a member's new address without a membership change, if it responds there. This lets a leaderless cluster
@@ -207,9 +211,9 @@ impl Raft {
         let is_current = shared.server(id).is_some_and(|found| found.address == server.address);
         if !is_current && self.responds_at_new_address(id, &configured, &server).await? {
             tracing::info!(name = %server.name, before = %configured.address, now = %server.address, "a server has moved");
-            let mut moved = BTreeMap::clone(&shared.discovered_addresses.load());
-            moved.insert(id, (configured, server));
-            shared.discovered_addresses.store(Arc::new(moved));
+            let mut addresses = BTreeMap::clone(&shared.discovered_addresses.load());
+            addresses.insert(id, (configured, server));
+            shared.discovered_addresses.store(Arc::new(addresses));
         }
         Ok(())
     }
@@ -277,7 +281,7 @@ impl Raft {
     pub fn peer_health(&self) -> Vec<PeerHealth> {
         let configuration = self.configuration();
         let metrics = self.core().ok().map(|core| core.raft.metrics().borrow_watched().clone());
-        let last = metrics.as_ref().and_then(|metrics| metrics.last_log_index).unwrap_or(0);
+        let last_index = metrics.as_ref().and_then(|metrics| metrics.last_log_index).unwrap_or(0);
         let is_leader = metrics.as_ref().is_some_and(|metrics| metrics.state == ServerState::Leader);
         let local_id = self.id();
         let health = configuration.members.into_iter().map(|member| {
@@ -287,7 +291,7 @@ impl Raft {
             let match_index =
                 leader_metrics.and_then(|metrics| metrics.replication.as_ref()?.get(&id).copied().flatten());
             let (last_contact, match_index) = if is_leader && id == local_id {
-                (Some(Duration::ZERO), last)
+                (Some(Duration::ZERO), last_index)
             } else {
                 (contact.map(|instant| instant.into_inner().elapsed()), match_index.map_or(0, |id| id.index))
             };
@@ -298,7 +302,7 @@ impl Raft {
                 leader: member.leader,
                 last_contact,
                 match_index,
-                lag: if is_leader { last.saturating_sub(match_index) } else { 0 },
+                lag: if is_leader { last_index.saturating_sub(match_index) } else { 0 },
             }
         });
         health.collect()
@@ -354,13 +358,14 @@ impl Raft {
     fn change_membership(
         &self,
         changes: ChangeMembers<ServerId, Server>,
-        retain: Retain,
+        removed_voters: RemovedVoters,
     ) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let deadline = tokio::time::Instant::now() + CHANGE_TIMEOUT;
             loop {
                 let core = self.core()?;
-                let changing = core.raft.change_membership(changes.clone(), retain == Retain::Learners);
+                let changing =
+                    core.raft.change_membership(changes.clone(), removed_voters == RemovedVoters::KeepAsLearners);
                 let changed = self.shared().while_leading(changing).await.ok_or(MembershipError::Uncertain)?;
                 let error = match changed {
                     Ok(_) => return Ok(()),
@@ -449,9 +454,9 @@ impl Raft {
 
 /// What happens to removed voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Retain {
+enum RemovedVoters {
     /// They stay as learners.
-    Learners,
+    KeepAsLearners,
     /// They are removed from the cluster.
-    Nothing,
+    Remove,
 }

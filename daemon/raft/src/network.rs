@@ -175,7 +175,7 @@ impl Peer {
         let term = vote.leader_id.term;
         let acknowledged = self.shared.acknowledged(self.id, term);
         let last = entries.last().map_or(prev_log_id, |entry| Some(entry.log_id));
-        let head = AppendHeader {
+        let header = AppendHeader {
             header: self.shared.request_header(self.id),
             stream,
             sequence,
@@ -183,7 +183,7 @@ impl Peer {
             previous: wire::wire_id(prev_log_id),
             committed: wire::wire_id(leader_commit),
         };
-        let request = wire::write_append(&head, &entries);
+        let request = wire::write_append(&header, &entries);
         drop(entries);
         let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
         let request = request.map_err(rpc_error)?;

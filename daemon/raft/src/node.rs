@@ -52,7 +52,7 @@ pub(crate) enum NodeRequest {
 /// The state of the Raft thread.
 pub(crate) struct RaftNode {
     pub(crate) config: Config,
-    pub(crate) directory: DataDir,
+    pub(crate) data_dir: DataDir,
     pub(crate) shared: Arc<NodeShared>,
     pub(crate) fsm: Fsm,
     pub(crate) requests: mpsc::Receiver<NodeRequest>,
@@ -83,14 +83,14 @@ struct Running {
 impl RaftNode {
     pub(crate) fn new(
         config: Config,
-        directory: DataDir,
+        data_dir: DataDir,
         shared: Arc<NodeShared>,
         fsm: Fsm,
         requests: mpsc::Receiver<NodeRequest>,
     ) -> Self {
         Self {
             config,
-            directory,
+            data_dir,
             shared,
             fsm,
             requests,
@@ -126,18 +126,18 @@ impl RaftNode {
             let event = match &running {
                 Some(active) => self.supervise(active).await,
                 None => match tokio::time::timeout(backoff.next_delay(), self.requests.recv()).await {
-                    Ok(request) => NodeEvent::NodeRequest(request),
+                    Ok(request) => NodeEvent::Request(request),
                     Err(_) => NodeEvent::Retry,
                 },
             };
             match event {
-                NodeEvent::NodeRequest(None) => {
+                NodeEvent::Request(None) => {
                     if let Some(active) = running.take() {
                         self.stop(active).await;
                     }
                     return;
                 }
-                NodeEvent::NodeRequest(Some(NodeRequest::Stop { done })) => {
+                NodeEvent::Request(Some(NodeRequest::Stop { done })) => {
                     if let Some(active) = &running {
                         self.transfer_leadership(&active.core).await;
                     }
@@ -150,7 +150,7 @@ impl RaftNode {
                     let _ignored = done.send(());
                     return;
                 }
-                NodeEvent::NodeRequest(Some(NodeRequest::Snapshot { done })) => {
+                NodeEvent::Request(Some(NodeRequest::Snapshot { done })) => {
                     let appended_bytes = running.as_ref().map_or(0, |active| active.core.log.appended_bytes());
                     let created = self.write_snapshot().await;
                     if let (Ok(_), Some(active)) = (&created, &running) {
@@ -159,7 +159,7 @@ impl RaftNode {
                     }
                     let _ignored = done.send(created);
                 }
-                NodeEvent::NodeRequest(Some(NodeRequest::Restore { state, done })) => {
+                NodeEvent::Request(Some(NodeRequest::Restore { state, done })) => {
                     let _ignored = match running.take() {
                         Some(active) => {
                             let (result, active) = self.restore(active, *state).await;
@@ -212,14 +212,14 @@ impl RaftNode {
         let mut metrics = active.core.raft.server_metrics();
         let mut applied = self.shared.published.index.subscribe();
         let mut exclusion = self.shared.exclusion.subscribe();
-        let mut snapshot_check = Instant::now() + self.next_snapshot_interval();
-        let (mut idle_check, mut appended, mut attempted_at) =
+        let mut next_snapshot_check = Instant::now() + self.next_snapshot_interval();
+        let (mut next_idle_check, mut appended_bytes, mut last_attempt_index) =
             (Instant::now() + IDLE_INTERVAL, active.core.log.appended_bytes(), 0);
         loop {
             // Leadership is published only once all entries of earlier terms are applied.
             let (awaits_apply, leads_other_voters) = self.publish_leadership(&active.core);
             tokio::select! {
-                request = self.requests.recv() => return NodeEvent::NodeRequest(request),
+                request = self.requests.recv() => return NodeEvent::Request(request),
                 reason = wait_for_log_failure(&mut log_failure) => return NodeEvent::Failed(reason),
                 changed = metrics.changed() => if changed.is_err() {
                     let reason = match self.shared.published.halt_reason.get() {
@@ -231,20 +231,20 @@ impl RaftNode {
                 _ = applied.changed(), if awaits_apply => {}
                 _ = exclusion.changed() => {}
                 () = tokio::time::sleep(POLL_INTERVAL), if leads_other_voters => {}
-                () = tokio::time::sleep_until(snapshot_check) => {
-                    snapshot_check = Instant::now() + self.next_snapshot_interval();
+                () = tokio::time::sleep_until(next_snapshot_check) => {
+                    next_snapshot_check = Instant::now() + self.next_snapshot_interval();
                     if self.is_snapshot_due(0) {
                         self.compact(&active.core);
                     }
                 }
-                () = tokio::time::sleep_until(idle_check) => {
-                    let before = std::mem::replace(&mut appended, active.core.log.appended_bytes());
-                    idle_check = Instant::now() + IDLE_INTERVAL;
+                () = tokio::time::sleep_until(next_idle_check) => {
+                    let previous_bytes = std::mem::replace(&mut appended_bytes, active.core.log.appended_bytes());
+                    next_idle_check = Instant::now() + IDLE_INTERVAL;
                     // A few large entries take as long to replay as many small ones.
-                    let exceeds_byte_limit = appended.saturating_sub(self.appended_at_snapshot) >= self.config.limits.snapshot_bytes;
+                    let exceeds_byte_limit = appended_bytes.saturating_sub(self.appended_at_snapshot) >= self.config.limits.snapshot_bytes;
                     // A failed snapshot is retried at the regular interval.
-                    if appended - before < IDLE_BYTES && (exceeds_byte_limit || self.is_snapshot_due(attempted_at)) {
-                        attempted_at = self.shared.published.applied_count();
+                    if appended_bytes - previous_bytes < IDLE_BYTES && (exceeds_byte_limit || self.is_snapshot_due(last_attempt_index)) {
+                        last_attempt_index = self.shared.published.applied_count();
                         self.compact(&active.core);
                     }
                     if leads_other_voters {
@@ -252,8 +252,8 @@ impl RaftNode {
                     }
                 }
                 () = self.shared.growth_notify.notified() => {
-                    let size = self.shared.snapshots.newest().map_or(0, |file| file.size);
-                    let limit = self.config.limits.snapshot_bytes.max(size.saturating_mul(8));
+                    let snapshot_size = self.shared.snapshots.newest().map_or(0, |file| file.size);
+                    let limit = self.config.limits.snapshot_bytes.max(snapshot_size.saturating_mul(8));
                     if active.core.log.appended_bytes().saturating_sub(self.appended_at_snapshot) >= limit {
                         self.compact(&active.core);
                     }
@@ -281,7 +281,7 @@ async fn wait_for_log_failure(log_failure: &mut watch::Receiver<Option<Arc<str>>
 }
 
 enum NodeEvent {
-    NodeRequest(Option<NodeRequest>),
+    Request(Option<NodeRequest>),
     Failed(Arc<str>),
     Retry,
 }

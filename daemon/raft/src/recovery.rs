@@ -194,9 +194,9 @@ mod tests {
 
     #[test]
     fn newer_entry_at_an_old_index_is_not_overridden() {
-        let recovered = MembershipOverride { through: log_id(3, 9), servers: Membership::default() };
+        let membership_override = MembershipOverride { through: log_id(3, 9), servers: Membership::default() };
         for (term, index, covered) in [(2, 4, true), (3, 9, true), (4, 9, false), (4, 10, false)] {
-            assert_eq!(recovered.covers(log_id(term, index)), covered, "entry {index} of term {term}");
+            assert_eq!(membership_override.covers(log_id(term, index)), covered, "entry {index} of term {term}");
         }
     }
 

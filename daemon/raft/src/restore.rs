@@ -68,7 +68,7 @@ pub(crate) enum ChunkOutcome {
     /// More chunks are needed.
     Incomplete,
     /// The restore is complete.
-    Complete { restore: u64, state: Box<State> },
+    Complete { restore_id: u64, state: Box<State> },
 }
 
 /// An error applying an entry.
@@ -137,8 +137,8 @@ impl Spool {
             let file = self.disk.open(&self.path, OpenMode::Create).map_err(disk_error)?;
             self.in_flight = Some((chunk.restore_id, 0, file));
         }
-        let Some((restore, next_offset, file)) = &mut self.in_flight else { return Ok(ChunkOutcome::Aborted) };
-        if *restore != chunk.restore_id || *next_offset != chunk.offset {
+        let Some((restore_id, next_offset, file)) = &mut self.in_flight else { return Ok(ChunkOutcome::Aborted) };
+        if *restore_id != chunk.restore_id || *next_offset != chunk.offset {
             return Ok(ChunkOutcome::Aborted);
         }
         file.write_at(&chunk.data.0, chunk.offset).map_err(disk_error)?;
@@ -161,7 +161,7 @@ impl Spool {
                         read.map_err(to_apply_error)?.1
                     }
                 };
-                Ok(ChunkOutcome::Complete { restore: chunk.restore_id, state: Box::new(state) })
+                Ok(ChunkOutcome::Complete { restore_id: chunk.restore_id, state: Box::new(state) })
             }
             Some(total_size) => {
                 Err(ApplyError::Unreadable(format!("a restore ends after {end} of {total_size} bytes")))

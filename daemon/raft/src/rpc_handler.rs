@@ -48,7 +48,7 @@ pub(crate) struct SenderTracker(Mutex<HashMap<ServerId, Claimants>>);
 #[derive(Debug, Default)]
 struct Claimants {
     /// The process that was last accepted for this id.
-    last: Option<Sender>,
+    last_accepted: Option<Sender>,
     /// The instance number of a competing process, and when it was first seen.
     competitor: Option<(u64, Instant)>,
 }
@@ -63,7 +63,7 @@ struct Sender {
 fn reject<T>(reason: RejectReason, text: impl Into<String>) -> Reply<T> {
     Reply::Rejected(Rejection { reason, message: text.into() })
 }
-fn stopped<T>(error: impl std::fmt::Display) -> Reply<T> {
+fn stopped_reply<T>(error: impl std::fmt::Display) -> Reply<T> {
     reject(RejectReason::Unavailable, format!("Raft has stopped there: {error}"))
 }
 fn encode_reply<T: Serialize>(reply: &Reply<T>) -> Result<Vec<u8>, RpcError> {
@@ -128,7 +128,7 @@ impl Raft {
                     Ok(AppendEntriesResponse::HigherVote(vote)) => {
                         Reply::Accepted(AppendResponse::HigherVote((&vote).into()))
                     }
-                    Err(error) => stopped(error),
+                    Err(error) => stopped_reply(error),
                 })
             }
             Method::RaftVote | Method::RaftPreVote => {
@@ -191,10 +191,10 @@ fn admit<T>(shared: &NodeShared, header: &Header, request_kind: RequestKind) -> 
 fn is_superseded(shared: &NodeShared, core: &Core, header: &Header) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
-    let newest = &metrics.membership_config;
+    let latest_membership = &metrics.membership_config;
     metrics.state == ServerState::Leader
-        && is_sole_voter(newest.membership(), shared.id)
-        && header.membership_index > newest.log_id().map(|id| id.index)
+        && is_sole_voter(latest_membership.membership(), shared.id)
+        && header.membership_index > latest_membership.log_id().map(|id| id.index)
 }
 
 /// Whether the sender is a member but has an older membership than is committed here. A real leader knows all committed
@@ -218,7 +218,7 @@ fn id_conflict(shared: &NodeShared, core: &Core, header: &Header) -> Option<Reje
     let is_other_process = |last: &&Sender| {
         last.instance != header.instance && last.address != header.address && last.address == member.address
     };
-    let since_request = claimants.last.as_ref().filter(is_other_process).map(|last| last.last_seen.elapsed());
+    let since_request = claimants.last_accepted.as_ref().filter(is_other_process).map(|last| last.last_seen.elapsed());
     // A leader also hears from followers through their responses, at the membership's address or the one discovered
     // since.
     let is_discovered = || shared.server(header.from).is_some_and(|found| found.address == header.address);
@@ -233,7 +233,7 @@ fn id_conflict(shared: &NodeShared, core: &Core, header: &Header) -> Option<Reje
     let Some(since_contact) =
         since_request.into_iter().chain(since_response).min().filter(|since_contact| *since_contact < LIVENESS_WINDOW)
     else {
-        claimants.last =
+        claimants.last_accepted =
             Some(Sender { instance: header.instance, address: header.address.clone(), last_seen: Instant::now() });
         return None;
     };
@@ -308,7 +308,7 @@ async fn handle_vote(shared: &NodeShared, method: Method, wire_request: WireVote
             granted: response.vote_granted,
             last: wire::wire_id(response.last_log_id),
         }),
-        Err(error) => stopped(error),
+        Err(error) => stopped_reply(error),
     }
 }
 
@@ -357,7 +357,7 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
             match handled {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => response.transfer_error = Some(error.to_string()),
-                Err(error) => return stopped(error),
+                Err(error) => return stopped_reply(error),
             }
         }
     }

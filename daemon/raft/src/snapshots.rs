@@ -113,7 +113,7 @@ impl Snapshots {
                 });
                 retained.push(SnapshotFile { meta, path: path.clone(), size });
             } else {
-                let meta = match archive::header(&mut reader).and_then(|header| meta(&header)) {
+                let meta = match archive::read_header(&mut reader).and_then(|header| meta(&header)) {
                     Ok(meta) => {
                         intact = Some(name);
                         meta

@@ -128,16 +128,16 @@ mod tests {
     use crate::disk::{Faults, FaultyDisk, RealDisk};
 
     /// A space check on a disk whose free space the test controls.
-    fn space(needed: u64) -> (SpaceMonitor, Arc<Faults>) {
+    fn space_monitor(min_free: u64) -> (SpaceMonitor, Arc<Faults>) {
         let faults = Arc::new(Faults::default());
         let disk = Arc::new(FaultyDisk::new(Arc::new(RealDisk::default()), Arc::clone(&faults)));
-        (SpaceMonitor::new(disk, "/".into(), needed), faults)
+        (SpaceMonitor::new(disk, "/".into(), min_free), faults)
     }
 
     #[test]
     fn writes_are_rejected_below_the_limit_and_accepted_above_it() {
-        let (space, faults) = space(1000);
-        let write = |now| space.require_space(WritePriority::Normal, Time(now)).map_err(|error| error.to_string());
+        let (monitor, faults) = space_monitor(1000);
+        let write = |now| monitor.require_space(WritePriority::Normal, Time(now)).map_err(|error| error.to_string());
         faults.free_bytes.store(1000, Ordering::SeqCst);
         assert_eq!(write(1), Ok(()));
         faults.free_bytes.store(999, Ordering::SeqCst);
@@ -150,19 +150,19 @@ mod tests {
 
     #[test]
     fn rejection_is_logged_once_until_a_write_succeeds() {
-        let (space, _) = space(1000);
-        let is_first_rejection = |is_rejecting| space.record_rejection(WritePriority::Normal, is_rejecting);
+        let (monitor, _) = space_monitor(1000);
+        let is_first_rejection = |is_rejecting| monitor.record_rejection(WritePriority::Normal, is_rejecting);
         assert_eq!([false, true, true, false, true].map(is_first_rejection), [false, true, false, false, true]);
-        assert!(space.record_rejection(WritePriority::Essential, true), "each priority is tracked separately");
+        assert!(monitor.record_rejection(WritePriority::Essential, true), "each priority is tracked separately");
     }
 
     #[test]
     fn rejection_names_the_space_that_the_write_needs() {
-        let (space, faults) = space(256 << 20);
+        let (monitor, faults) = space_monitor(256 << 20);
         faults.free_bytes.store(31 << 20, Ordering::SeqCst);
         let essential = Command::NodeStatus(NodeStatusSet::default());
         for (command, needed) in [(essential, "32.0 MiB"), (Command::Noop, "256.0 MiB")] {
-            let error = space.require_space(WritePriority::for_command(&command), Time(1)).unwrap_err().to_string();
+            let error = monitor.require_space(WritePriority::for_command(&command), Time(1)).unwrap_err().to_string();
             assert!(error.contains(&format!("31.0 MiB free, {needed} needed")), "{error}");
         }
     }

@@ -62,7 +62,7 @@ impl Proposal {
     pub(crate) fn new(stored: Bytes, now: Time, command: Command) -> Self {
         Self { stored, decoded: Some(Arc::new(Mutex::new(Some((now, command))))) }
     }
-    pub(crate) const fn stored(stored: Bytes) -> Self {
+    pub(crate) const fn from_stored(stored: Bytes) -> Self {
         Self { stored, decoded: None }
     }
     /// Takes the decoded command. It is available only once, and only in the proposing process.

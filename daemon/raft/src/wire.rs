@@ -308,27 +308,30 @@ mod tests {
     fn append_round_trips_and_malformed_input_is_rejected() {
         let entry = |index| Entry {
             log_id: log_id(3, index),
-            payload: EntryPayload::Normal(Proposal::stored(Bytes::from(vec![7; index as usize]))),
+            payload: EntryPayload::Normal(Proposal::from_stored(Bytes::from(vec![7; index as usize]))),
         };
-        let head =
+        let header =
             AppendHeader { stream: 4, sequence: 2, previous: Some(log_id(2, 9).into()), ..AppendHeader::default() };
         let entries: Vec<Entry> = (10..20).map(entry).collect();
-        let bytes = write_append(&head, &entries).unwrap();
-        let (found, read) = read_append(&bytes).unwrap();
-        assert_eq!((found.stream, found.sequence, from_wire_id(found.previous)), (4, 2, Some(log_id(2, 9))));
+        let bytes = write_append(&header, &entries).unwrap();
+        let (decoded_header, decoded_entries) = read_append(&bytes).unwrap();
         assert_eq!(
-            read.iter().map(|entry| entry.log_id).collect::<Vec<_>>(),
+            (decoded_header.stream, decoded_header.sequence, from_wire_id(decoded_header.previous)),
+            (4, 2, Some(log_id(2, 9)))
+        );
+        assert_eq!(
+            decoded_entries.iter().map(|entry| entry.log_id).collect::<Vec<_>>(),
             (10..20).map(|i| log_id(3, i)).collect::<Vec<_>>()
         );
         for prefix_length in 0..bytes.len() {
             // Only a cut exactly between two entries yields a valid, shorter append.
-            if let Ok((_, fewer)) = read_append(&bytes[..prefix_length]) {
-                assert!(fewer.len() < entries.len());
+            if let Ok((_, partial_entries)) = read_append(&bytes[..prefix_length]) {
+                assert!(partial_entries.len() < entries.len());
             }
         }
-        let mut gap = entries.clone();
-        gap.remove(4);
-        assert!(read_append(&write_append(&head, &gap).unwrap()).unwrap_err().contains("out of order"));
+        let mut entries_with_gap = entries.clone();
+        entries_with_gap.remove(4);
+        assert!(read_append(&write_append(&header, &entries_with_gap).unwrap()).unwrap_err().contains("out of order"));
         assert!(read_append(&[255; 64]).is_err());
     }
 
@@ -343,6 +346,7 @@ mod tests {
         }
         let newer =
             Newer { header: Header::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
-        let decoded: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap(); assert_eq!((decoded.vote.term, decoded.last, decoded.transfer), (5, None, false));
+        let decoded: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap();
+        assert_eq!((decoded.vote.term, decoded.last, decoded.transfer), (5, None, false));
     }
 }

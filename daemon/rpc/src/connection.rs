@@ -113,7 +113,10 @@ pub trait Service: Send + Sync {
 }
 
 /// Calls a method with typed messages.
-pub async fn call<Req, Resp>(connection: &dyn Connection, method: Method, request: &Req) -> Result<Resp, RpcError> where Req: serde::Serialize + Sync, Resp: serde::de::DeserializeOwned,
+pub async fn call<Req, Resp>(connection: &dyn Connection, method: Method, request: &Req) -> Result<Resp, RpcError>
+where
+    Req: serde::Serialize + Sync,
+    Resp: serde::de::DeserializeOwned,
 {
     let response = connection.call(method, encode(request)?).await?;
     Ok(decode(&response)?)

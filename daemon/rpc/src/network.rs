@@ -34,7 +34,7 @@ use log_limiter::LogLimiter;
 pub(crate) use channel::SubscriptionStream;
 pub use listener::{ListenError, RpcListener};
 pub(crate) use monitored::ConnectionStats;
-pub use sockets::{Accept, Sockets, Tcp, TcpAccept};
+pub use sockets::{Accept, Sockets, Tcp, TcpAcceptor};
 
 /// The traffic class. Each class has its own connection, so that one cannot block another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -166,7 +166,7 @@ fn https_config(
     let KeyMaterial { roots, chain, key } = files.load()?;
     let provider = || policy::provider(&files.policy);
     let unusable = |source| TlsError::Unusable { file: files.cert.clone(), source };
-    policy::check(files, &key).map_err(unusable)??;
+    policy::check_key_matches_suites(files, &key).map_err(unusable)??;
     let versions = policy::versions(files.policy.min_version);
     let builder =
         ServerConfig::builder_with_provider(provider()).with_protocol_versions(&versions).map_err(unusable)?;

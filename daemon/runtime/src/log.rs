@@ -172,16 +172,16 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         }
         let line = Line { level, text: text.into(), json: serde_json::Value::Object(json).to_string().into() };
         if is_enabled {
-            let out = match self.format {
+            let formatted = match self.format {
                 Format::Text => &line.text,
                 Format::Json => &line.json,
             };
             if self.stderr {
                 // There is nowhere to report that standard error is closed.
-                let _stderr_closed = writeln!(std::io::stderr().lock(), "{out}");
+                let _stderr_closed = writeln!(std::io::stderr().lock(), "{formatted}");
             }
             if let Some(file) = &self.file {
-                file.lock().unwrap_or_else(PoisonError::into_inner).write_line(out, self.clock.now());
+                file.lock().unwrap_or_else(PoisonError::into_inner).write_line(formatted, self.clock.now());
             }
         }
         let _no_subscribers = self.log.lines.send(line);

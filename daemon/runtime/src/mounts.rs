@@ -57,15 +57,15 @@ mod tests {
         let fstab = "# /dev/vde /old ext4\nUUID=1 / ext4 errors=remount-ro 0 1\nUUID=2 none swap sw 0 0\n\
             UUID=3 /srv/ ext4 defaults 0 2\nUUID=4\t/srv/my\\040data\txfs\tdefaults,nofail 0 2\n\
             /dev/sr0 /media udf noauto 0 0\n";
-        let mounted = "30 1 8:3 / /srv rw,relatime shared:1 - ext4 /dev/vdc rw\n";
-        let found = |directory: &str| first_missing_mount(Path::new(directory), fstab, mounted);
+        let mountinfo = "30 1 8:3 / /srv rw,relatime shared:1 - ext4 /dev/vdc rw\n";
+        let found = |directory: &str| first_missing_mount(Path::new(directory), fstab, mountinfo);
         let unmounted = Some(PathBuf::from("/srv/my data"));
         assert_eq!((found("/srv/my data"), found("/srv/my data/mysql")), (unmounted.clone(), unmounted));
         for directory in ["/", "/srv", "/srv/my", "/old/x", "/media/x", "/home"] {
             assert_eq!(found(directory), None, "{directory}");
         }
-        let mounted = format!("{mounted}31 30 8:4 / /srv/my\\040data rw - xfs /dev/vdd rw\n");
-        assert_eq!(first_missing_mount(Path::new("/srv/my data/mysql"), fstab, &mounted), None);
+        let mountinfo = format!("{mountinfo}31 30 8:4 / /srv/my\\040data rw - xfs /dev/vdd rw\n");
+        assert_eq!(first_missing_mount(Path::new("/srv/my data/mysql"), fstab, &mountinfo), None);
     }
 
     #[test]
@@ -76,15 +76,15 @@ mod tests {
         let directory = Path::new("/proc/self/late/mysql");
         assert_eq!(canonicalize_existing(directory), unmounted.join("mysql"));
         assert_eq!(first_missing_mount(directory, fstab, ""), Some(unmounted.clone()));
-        let mounted = format!("40 30 8:5 / {} rw - ext4 /dev/vde rw\n", unmounted.display());
-        assert_eq!(first_missing_mount(directory, fstab, &mounted), None);
+        let mountinfo = format!("40 30 8:5 / {} rw - ext4 /dev/vde rw\n", unmounted.display());
+        assert_eq!(first_missing_mount(directory, fstab, &mountinfo), None);
     }
 
     #[test]
     fn directory_on_its_own_mount_ignores_mounts_above_it() {
         let fstab = "/dev/vdb /srv auto nofail 0 2\n";
-        let mounted = "31 30 8:4 / /srv/mysql rw - xfs /dev/vdd rw\n";
-        let found = |directory: &str| first_missing_mount(Path::new(directory), fstab, mounted);
+        let mountinfo = "31 30 8:4 / /srv/mysql rw - xfs /dev/vdd rw\n";
+        let found = |directory: &str| first_missing_mount(Path::new(directory), fstab, mountinfo);
         assert_eq!((found("/srv/mysql/data"), found("/srv/mysql")), (None, None));
         assert_eq!(found("/srv/mysql2"), Some("/srv".into()));
     }

@@ -154,7 +154,7 @@ fn placement_rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
     for round in 0..ROUNDS {
         let id = format!("job-{round}");
         fixture.register(bench_job(&id, constrained, count));
-        let evaluation = fixture.evaluation(&id, Trigger::JobRegister);
+        let evaluation = fixture.new_evaluation(&id, Trigger::JobRegister);
         let start = cpu_seconds();
         let outcome = black_box(fixture.dry_run(&evaluation));
         let seconds = cpu_seconds() - start;
@@ -177,7 +177,7 @@ fn cold_placement_rates(nodes: usize, constrained: bool) -> Vec<f64> {
     (0..5)
         .map(|_| {
             fixture.scheduler = Default::default();
-            let evaluation = fixture.evaluation("cold", Trigger::JobRegister);
+            let evaluation = fixture.new_evaluation("cold", Trigger::JobRegister);
             let start = cpu_seconds();
             black_box(fixture.dry_run(&evaluation));
             COUNT as f64 / (cpu_seconds() - start)
@@ -194,7 +194,7 @@ fn bench_small_jobs() {
         for id in &ids {
             fixture.register(job(id, 1));
         }
-        let evaluations: Vec<_> = ids.iter().map(|id| fixture.evaluation(id, Trigger::JobRegister)).collect();
+        let evaluations: Vec<_> = ids.iter().map(|id| fixture.new_evaluation(id, Trigger::JobRegister)).collect();
         let start = cpu_seconds();
         for evaluation in &evaluations {
             black_box(fixture.dry_run(evaluation));
@@ -220,7 +220,7 @@ fn bench_quality(constrained: bool) {
     for round in 0..rounds {
         let id = format!("quality-{round}");
         let job = fixture.register(bench_job(&id, constrained, COUNT));
-        let evaluation = fixture.evaluation(&id, Trigger::JobRegister);
+        let evaluation = fixture.new_evaluation(&id, Trigger::JobRegister);
         let outcome = fixture.dry_run(&evaluation);
         let mut replay = Replay::new(&fixture, &job);
         let plan = outcome.plan.clone().unwrap();
@@ -271,7 +271,7 @@ struct Replay {
     by_id: BTreeMap<nomadd_model::NodeId, usize>,
     ask: Amount,
     count: f64,
-    affinity: bool,
+    has_affinity: bool,
     spread: BTreeMap<&'static str, (f64, f64)>,
 }
 
@@ -307,7 +307,7 @@ impl Replay {
         } else {
             targets.map(|(name, target_count)| (name, (target_count, 0.0))).into()
         };
-        Self { rows, by_id, ask: ask.amount, count: COUNT as f64, affinity: !job.affinities.is_empty(), spread }
+        Self { rows, by_id, ask: ask.amount, count: COUNT as f64, has_affinity: !job.affinities.is_empty(), spread }
     }
 
     fn score(&self, row: &ReplayRow) -> Option<f64> {
@@ -319,7 +319,7 @@ impl Replay {
         if row.group_allocations > 0 {
             scores.push(-(f64::from(row.group_allocations) + 1.0) / self.count);
         }
-        if self.affinity {
+        if self.has_affinity {
             scores.push(row.affinity);
         }
         if let Some((target_count, used)) = self.spread.get(row.datacenter) {

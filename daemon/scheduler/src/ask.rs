@@ -135,7 +135,7 @@ pub struct Ask<'a> {
     /// Whether memory oversubscription is enabled, so that `memory_max` applies.
     pub oversubscription: bool,
     /// The resources of an allocation without ports, cores and devices.
-    pub template: Arc<AllocatedResources>,
+    pub resources_template: Arc<AllocatedResources>,
 }
 
 impl<'a> Ask<'a> {
@@ -162,7 +162,7 @@ impl<'a> Ask<'a> {
             devices: Vec::new(),
             escaped: false,
             oversubscription: state.memory_oversubscription(&job.node_pool),
-            template: Arc::default(),
+            resources_template: Arc::default(),
         };
         let group_constraints = group.constraints.iter().chain(group.tasks.iter().flat_map(|task| &task.constraints));
         for (scope, constraint) in job
@@ -188,12 +188,12 @@ impl<'a> Ask<'a> {
         ask.drivers.sort_unstable();
         ask.drivers.dedup();
         ask.add_volumes(state);
-        ask.template = Arc::new(AllocatedResources {
+        ask.resources_template = Arc::new(AllocatedResources {
             shared: AllocatedSharedResources { disk_mb: group.ephemeral_disk.size_mb, ..Default::default() },
             task_lifecycles: group.tasks.iter().map(|task| (task.name.clone(), task.lifecycle.clone())).collect(),
             tasks: group.tasks.iter().map(|task| (task.name.clone(), ask.task_resources(task))).collect(),
         });
-        ask.amount = Amount::from_footprint(&Footprint::from_resources(&ask.template));
+        ask.amount = Amount::from_footprint(&Footprint::from_resources(&ask.resources_template));
         ask
     }
 

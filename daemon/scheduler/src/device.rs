@@ -135,7 +135,9 @@ fn matches_constraint(group: &NodeDeviceResource, left: &str, operator: &str, ri
 /// Returns `None` if the kinds or units differ. No operator matches in that case.
 fn compare(left: &Value<'_>, right: &Value<'_>) -> Option<std::cmp::Ordering> {
     match (left, right) {
-        (Value::Number(left, unit), Value::Number(right, other)) if unit == other => left.partial_cmp(right),
+        (Value::Number(left, left_unit), Value::Number(right, right_unit)) if left_unit == right_unit => {
+            left.partial_cmp(right)
+        }
         (Value::Boolean(left), Value::Boolean(right)) => Some(left.cmp(right)),
         (Value::Text(left), Value::Text(right)) => Some(left.as_bytes().cmp(right.as_bytes())),
         _ => None,
@@ -182,8 +184,8 @@ fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'
 /// Parses `24 GiB`, `1.5`, `true` or a string.
 fn parse_literal(text: &str) -> Value<'_> {
     let trimmed = text.trim();
-    let digits = trimmed.find(|c: char| !matches!(c, '0'..='9' | '.' | '-' | '+')).unwrap_or(trimmed.len());
-    let (number, unit) = trimmed.split_at(digits);
+    let number_end = trimmed.find(|c: char| !matches!(c, '0'..='9' | '.' | '-' | '+')).unwrap_or(trimmed.len());
+    let (number, unit) = trimmed.split_at(number_end);
     if let (Ok(number), Some((scale, base))) = (number.parse::<f64>(), unit_scale(unit.trim())) {
         return Value::Number(number * scale, base);
     }

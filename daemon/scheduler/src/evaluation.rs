@@ -34,7 +34,7 @@ pub(crate) struct EvaluationReport<'a> {
     pub(crate) evaluation: &'a Evaluation,
     pub(crate) plan: Plan,
     pub(crate) queued: BTreeMap<Text, i64>,
-    pub(crate) failed: BTreeMap<Text, Arc<AllocationMetric>>,
+    pub(crate) failed_placements: BTreeMap<Text, Arc<AllocationMetric>>,
     pub(crate) annotations: PlanAnnotations,
     pub(crate) follow_ups: Vec<FollowUp>,
     pub(crate) deployment_id: DeploymentId,
@@ -55,7 +55,7 @@ impl<'a> EvaluationReport<'a> {
             evaluation,
             plan,
             queued: BTreeMap::new(),
-            failed: BTreeMap::new(),
+            failed_placements: BTreeMap::new(),
             annotations: PlanAnnotations::default(),
             follow_ups: Vec::new(),
             deployment_id: DeploymentId::NONE,
@@ -73,7 +73,7 @@ impl<'a> EvaluationReport<'a> {
     }
 
     /// Records the allocations that are preempted for a new one.
-    pub(crate) fn preempt(&mut self, group: &Text, by: AllocationId, victims: &[AllocationId]) {
+    pub(crate) fn record_preemptions(&mut self, group: &Text, by: AllocationId, victims: &[AllocationId]) {
         for victim in victims {
             self.plan.preemptions.push(AllocationPreemption { id: *victim, by });
             self.victims.push((group.clone(), *victim));
@@ -97,7 +97,7 @@ impl<'a> EvaluationReport<'a> {
         eligibility: BTreeMap<String, bool>,
         escaped: bool,
     ) {
-        self.failed.insert(group.clone(), Arc::new(metric));
+        self.failed_placements.insert(group.clone(), Arc::new(metric));
         self.escaped |= escaped;
         for (class, eligible) in eligibility {
             // A class that is eligible for any failed group should unblock the evaluation.
@@ -161,7 +161,7 @@ impl<'a> EvaluationReport<'a> {
         let mut created = Vec::new();
         evaluation.snapshot_index = self.plan.snapshot_index;
         evaluation.queued_allocations = std::mem::take(&mut self.queued);
-        evaluation.failed_tg_allocs = std::mem::take(&mut self.failed);
+        evaluation.failed_tg_allocs = std::mem::take(&mut self.failed_placements);
         evaluation.status = EvaluationStatus::Complete;
         evaluation.status_description = Text::default();
         if !self.deployment_id.is_none() {

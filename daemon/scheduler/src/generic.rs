@@ -115,7 +115,7 @@ pub(crate) fn process(
                 && let Some(group) = baseline_job.group(&name)
             {
                 // The earlier version uses its own datacenters and node pool.
-                let ready_nodes =
+                let saved_ready_nodes =
                     std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, baseline_job));
                 let (ask, deployment_id) = (&Ask::new(baseline_job, group, state), baseline.deployment);
                 GroupPlacement {
@@ -129,7 +129,7 @@ pub(crate) fn process(
                     stopping_by_index: &mut stopping,
                 }
                 .place(Vec::new(), to_place);
-                placer.ready_nodes = ready_nodes;
+                placer.ready_nodes = saved_ready_nodes;
             }
             let ask = &Ask::new(job, group, state);
             GroupPlacement {
@@ -146,7 +146,11 @@ pub(crate) fn process(
         }
     }
     // Every evaluation links to the job's newest deployment, so that a monitor can follow it.
-    if let Some((latest, job)) = latest_deployment.zip(job.as_deref()) && latest.job_create_index == job.create_index { report.deployment_id = latest.id; }
+    if let Some((latest, job)) = latest_deployment.zip(job.as_deref())
+        && latest.job_create_index == job.create_index
+    {
+        report.deployment_id = latest.id;
+    }
     if let Some(updated) = deployment.take() {
         report.deployment_id = updated.id;
         if current.is_none_or(|stored| *stored != updated) {
@@ -196,8 +200,8 @@ pub(crate) struct UpdateClassifier<'a> {
 }
 
 impl<'a> UpdateClassifier<'a> {
-    pub(crate) fn new(state: &'a State, job: Option<&'a Job>, name: &Text) -> Self {
-        Self { state, job, ask: None, group_name: name.clone(), is_destructive_by_version: BTreeMap::new() }
+    pub(crate) fn new(state: &'a State, job: Option<&'a Job>, group_name: &Text) -> Self {
+        Self { state, job, ask: None, group_name: group_name.clone(), is_destructive_by_version: BTreeMap::new() }
     }
 
     pub(crate) fn decide(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) -> Update {
@@ -242,10 +246,10 @@ fn prepare_deployment(
 ) -> Option<Deployment> {
     let mut deployment = current.cloned();
     for (name, result) in results {
-        let (Some(job), Some(state)) = (job, result.deployment.take()) else { continue };
+        let (Some(job), Some(group_state)) = (job, result.deployment.take()) else { continue };
         let target = deployment
             .get_or_insert_with(|| new_deployment(DeploymentId(ids.id()), job, report.evaluation.priority, context));
-        target.task_groups.insert(name.clone(), state);
+        target.task_groups.insert(name.clone(), group_state);
         if current.is_none() {
             deployment::running_description(target).clone_into(&mut target.status_description);
         }
@@ -284,7 +288,7 @@ fn apply_changes(
     report: &mut EvaluationReport<'_>,
     placer: &mut Placer<'_>,
     result: &mut GroupResult,
-    deployment: Option<DeploymentId>,
+    deployment_id: Option<DeploymentId>,
 ) {
     report.follow_ups.append(&mut result.follow_ups);
     for change in result.changes.drain(..) {
@@ -303,7 +307,7 @@ fn apply_changes(
     for allocation in result.in_place.drain(..) {
         report.plan.in_place.push(InPlaceUpdate {
             id: allocation.id,
-            deployment_id: deployment.unwrap_or_default(),
+            deployment_id: deployment_id.unwrap_or_default(),
             resources: None,
             metrics: None,
         });
@@ -414,7 +418,7 @@ impl GroupPlacement<'_, '_, '_> {
                 rescheduled: pending.reschedule,
             });
         }
-        self.report.preempt(&self.ask.group.name, id, &choice.preempted);
+        self.report.record_preemptions(&self.ask.group.name, id, &choice.preempted);
         let placement = self.build_placement(id, pending, &choice, node);
         batches.add(placement, &choice, run, self.placer);
         run.commit(self.placer, &choice);
@@ -509,7 +513,7 @@ impl GroupPlacement<'_, '_, '_> {
 
 /// Groups placements by their shared fields. In large plans, placements with similar scores also share their metrics.
 struct Batches<'a, 'b> {
-    name: &'b Text,
+    group_name: &'b Text,
     ask: &'b Ask<'a>,
     batches: Vec<PlacementBatch>,
     by_score: HashMap<u32, usize>,
@@ -517,8 +521,8 @@ struct Batches<'a, 'b> {
 }
 
 impl<'a, 'b> Batches<'a, 'b> {
-    fn new(name: &'b Text, ask: &'b Ask<'a>) -> Self {
-        Self { name, ask, batches: Vec::new(), by_score: HashMap::new(), individual_batch: None }
+    fn new(group_name: &'b Text, ask: &'b Ask<'a>) -> Self {
+        Self { group_name, ask, batches: Vec::new(), by_score: HashMap::new(), individual_batch: None }
     }
 
     fn add(&mut self, placement: Placement, choice: &Choice, run: &PlacementRun<'_, '_>, placer: &Placer<'_>) {
@@ -536,8 +540,8 @@ impl<'a, 'b> Batches<'a, 'b> {
                 }
             };
             self.batches.push(PlacementBatch {
-                task_group: self.name.clone(),
-                resources: self.ask.template.clone(),
+                task_group: self.group_name.clone(),
+                resources: self.ask.resources_template.clone(),
                 metrics,
                 ..PlacementBatch::default()
             });

@@ -220,11 +220,11 @@ impl PortTable {
         }
         // Like Nomad, try only the first address: a task that listens there usually listens on all addresses, so the
         // port would only appear free on the others.
-        let free = |address_index: &usize| {
+        let is_available = |address_index: &usize| {
             port.ignore_collision
                 || self.addresses.get(*address_index).is_some_and(|address| self.is_free(address, port.value))
         };
-        let first = addresses.into_iter().next().filter(free);
+        let first = addresses.into_iter().next().filter(is_available);
         first.ok_or_else(|| PortError::Collision { label: port.label.clone(), port: port.value })
     }
 

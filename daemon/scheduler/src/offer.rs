@@ -48,7 +48,7 @@ impl ResourceTable {
         random: &mut Random,
     ) -> Result<Arc<AllocatedResources>, String> {
         let mut trial = self.clone();
-        let mut resources = (*ask.template).clone();
+        let mut resources = (*ask.resources_template).clone();
         if let Some(network) = ask.network {
             let network = resolve_host_networks(network, node);
             let (network, ports) = trial.ports.assign(&network, random).map_err(|error| format!("network: {error}"))?;

@@ -43,7 +43,7 @@ pub struct Placer<'a> {
     resource_tables: HashMap<u32, ResourceTable>,
     planned_resources: HashMap<u32, Vec<Arc<AllocatedResources>>>,
     /// The stops of this plan, and the volumes of its placements.
-    changes: PlannedVolumes,
+    planned_volumes: PlannedVolumes,
     preempted: HashMap<(Text, Text, Text), i64>,
 }
 
@@ -84,8 +84,10 @@ impl<'a> Placer<'a> {
             fleet.refresh(state);
         }
         let configuration = state.scheduler_configuration();
-        let pool = feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool| &**pool));
-        let name = pool.map_or_else(|| configuration.scheduler_algorithm.clone(), |name| name.to_string());
+        let pool_algorithm =
+            feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool_algorithm| &**pool_algorithm));
+        let algorithm_name = pool_algorithm
+            .map_or_else(|| configuration.scheduler_algorithm.clone(), |algorithm_name| algorithm_name.to_string());
         let mut live_rows: BTreeMap<Text, BTreeMap<AllocationId, u32>> = BTreeMap::new();
         for allocation in state.allocations_by_job(&job.namespace, &job.id) {
             if let Some(row) = fleet.find(allocation.node_id).filter(|_| is_live(allocation)) {
@@ -98,12 +100,12 @@ impl<'a> Placer<'a> {
             fleet,
             random,
             job,
-            algorithm: if name == "spread" { Algorithm::Spread } else { Algorithm::Binpack },
+            algorithm: if algorithm_name == "spread" { Algorithm::Spread } else { Algorithm::Binpack },
             live_rows,
             placed_rows: Vec::new(),
             resource_tables: HashMap::new(),
             planned_resources: HashMap::new(),
-            changes: PlannedVolumes::default(),
+            planned_volumes: PlannedVolumes::default(),
             preempted: HashMap::new(),
         }
     }
@@ -115,7 +117,7 @@ impl<'a> Placer<'a> {
 
     /// Frees the resources of an allocation that the plan stops.
     pub fn stop(&mut self, allocation: &Allocation) {
-        if !self.changes.stopped.insert(allocation.id) {
+        if !self.planned_volumes.stopped.insert(allocation.id) {
             return;
         }
         if let Some(group) = self.live_rows.get_mut(&allocation.task_group) {
@@ -126,7 +128,7 @@ impl<'a> Placer<'a> {
 
     /// Reverts a stop.
     pub fn undo_stop(&mut self, allocation: &Allocation) {
-        if !self.changes.stopped.remove(&allocation.id) {
+        if !self.planned_volumes.stopped.remove(&allocation.id) {
             return;
         }
         if let Some(row) =
@@ -168,13 +170,13 @@ impl<'a> Placer<'a> {
 
     /// Whether the plan stops an allocation.
     pub fn is_stopped(&self, id: AllocationId) -> bool {
-        self.changes.stopped.contains(&id)
+        self.planned_volumes.stopped.contains(&id)
     }
 
     /// The resource table of a row's node.
     pub fn resource_table(&mut self, row: u32) -> Option<&mut ResourceTable> {
         let node = self.fleet.node(row)?.clone();
-        let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned_resources);
+        let (state, stopped, planned) = (self.state, &self.planned_volumes.stopped, &self.planned_resources);
         Some(self.resource_tables.entry(row).or_insert_with(|| {
             let allocated = state
                 .allocations_by_node(node.id)

@@ -90,8 +90,8 @@ fn victims_on(run: &PlacementRun<'_, '_>, placer: &Placer<'_>, row: u32) -> Opti
     let amount = amount_on(run.ask, node);
     let candidates = candidates(placer, run, row);
     let free = node_row.capacity.minus(node_row.used);
-    let preempted = |victim: &Victim| placer.preempted_count(&victim.allocation);
-    let victims = choose_victims(amount, free, candidates, &preempted)?;
+    let preempted_count = |victim: &Victim| placer.preempted_count(&victim.allocation);
+    let victims = choose_victims(amount, free, candidates, &preempted_count)?;
     let freed = victims.iter().fold(Amount::default(), |sum, victim| sum.plus(victim.amount));
     let used = node_row.used.minus(freed).plus(amount);
     let binpack_score = binpack::fit_score(placer.algorithm(), used, node_row.capacity);
@@ -221,7 +221,7 @@ fn choose_victims(
     ask: Amount,
     mut free: Amount,
     candidates: Vec<Victim>,
-    preempted: &dyn Fn(&Victim) -> i64,
+    preempted_count: &dyn Fn(&Victim) -> i64,
 ) -> Option<Vec<Victim>> {
     let is_enough = |free: Amount| Amount::default().exceeded_dimension(ask, free).is_none();
     let mut needed = ask;
@@ -234,7 +234,7 @@ fn choose_victims(
                 let (this, other) = (&victim.allocation, &other.allocation);
                 this.job_id == other.job_id && this.namespace == other.namespace && this.task_group == other.task_group
             };
-            let count = preempted(victim) + chosen.iter().filter(in_same_group).count() as i64;
+            let count = preempted_count(victim) + chosen.iter().filter(in_same_group).count() as i64;
             resource_distance(needed, victim, count)
         };
         let (position, _) = remaining
@@ -252,11 +252,16 @@ fn choose_victims(
     chosen.sort_by_key(|victim| Reverse(victim.priority));
     chosen.retain(|victim| {
         let free_without_victim = free.minus(victim.amount);
-        let is_needed = !is_enough(free_without_victim); if !is_needed { free = free_without_victim; } is_needed });
+        let is_needed = !is_enough(free_without_victim);
+        if !is_needed {
+            free = free_without_victim;
+        }
+        is_needed
+    });
     Some(chosen)
 }
 
-fn resource_distance(ask: Amount, victim: &Victim, preempted: i64) -> f64 {
+fn resource_distance(ask: Amount, victim: &Victim, preempted_count: i64) -> f64 {
     let relative_gap = |ask: i64, used: i64| if ask > 0 { (ask - used) as f64 / ask as f64 } else { 0.0 };
     let amount = victim.amount;
     let (cpu, memory, disk) = (
@@ -265,7 +270,7 @@ fn resource_distance(ask: Amount, victim: &Victim, preempted: i64) -> f64 {
         relative_gap(ask.disk, amount.disk),
     );
     let penalty = match victim.max_parallel_evictions {
-        limit if limit > 0 && preempted >= limit => (preempted + 1 - limit) as f64 * PARALLEL_PENALTY,
+        limit if limit > 0 && preempted_count >= limit => (preempted_count + 1 - limit) as f64 * PARALLEL_PENALTY,
         _ => 0.0,
     };
     (cpu * cpu + memory * memory + disk * disk).sqrt() + penalty
@@ -284,7 +289,7 @@ mod tests {
         }
     }
 
-    fn chosen(cpu: i64, free: i64, candidates: Vec<Victim>) -> Option<Vec<String>> {
+    fn chosen_names(cpu: i64, free: i64, candidates: Vec<Victim>) -> Option<Vec<String>> {
         let free = Amount { cpu: free, memory: 10_000, disk: 10_000 };
         let victims = choose_victims(Amount { cpu, memory: 0, disk: 0 }, free, candidates, &|_| 0)?;
         Some(victims.iter().map(|victim| victim.allocation.name.to_string()).collect())
@@ -301,7 +306,7 @@ mod tests {
             (9000, 0, None),
         ] {
             let expected = expected.map(|names: Vec<&str>| names.iter().map(|name| (*name).to_owned()).collect());
-            assert_eq!(chosen(cpu, free, candidates()), expected, "{cpu} with {free} free");
+            assert_eq!(chosen_names(cpu, free, candidates()), expected, "{cpu} with {free} free");
         }
     }
 }

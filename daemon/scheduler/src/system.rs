@@ -39,13 +39,13 @@ pub(crate) fn process(
     let evaluation = report.evaluation;
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
     let mut deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id).rev();
-    let latest_deployment = deployments.next().map(|candidate| &**candidate);
+    let latest_deployment = deployments.next().map(|deployment| &**deployment);
     let (current, cancelled) = deployment::current(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
-    let empty = Job::default();
+    let empty_job = Job::default();
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
-    let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty), random);
+    let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty_job), random);
     let node = |id: NodeId| state.node(id).cloned();
     let job_of = |allocation: &Allocation| state.job_for_allocation(allocation).cloned();
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
@@ -63,7 +63,7 @@ pub(crate) fn process(
     let blocked_index = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
     let mut rollout = current.cloned();
     let mut complete = true;
-    let gatekeeper = &DependencyGate::new(state, job.as_deref());
+    let dependency_gate = &DependencyGate::new(state, job.as_deref());
     for (name, mut allocations) in
         allocations_by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref())
     {
@@ -83,16 +83,16 @@ pub(crate) fn process(
         };
         let ask = Ask::new(job, group, state);
         let stopping = std::mem::take(&mut partitioned.stopping);
-        let mut system = SystemGroup {
+        let mut system_group = SystemGroup {
             report,
             placer: &mut placer,
             ask: &ask,
             ids: &mut ids,
-            deployment: None,
+            deployment_id: None,
             stopping,
-            gatekeeper,
+            dependency_gate,
         };
-        complete &= system.run(&cx, partitioned, &mut rollout, context);
+        complete &= system_group.run(&cx, partitioned, &mut rollout, context);
     }
     if let Some(rollout) = rollout.as_mut().filter(|rollout| complete && is_deployment_complete(rollout)) {
         match current {
@@ -105,14 +105,14 @@ pub(crate) fn process(
         }
     }
     // As for service jobs, every evaluation links to the newest deployment.
-    if let Some((candidate, job)) = latest_deployment.zip(job.as_deref())
-        && candidate.job_create_index == job.create_index
+    if let Some((deployment, job)) = latest_deployment.zip(job.as_deref())
+        && deployment.job_create_index == job.create_index
     {
-        report.deployment_id = candidate.id;
+        report.deployment_id = deployment.id;
     }
     if let Some(rollout) = rollout {
         report.deployment_id = rollout.id;
-        if current.is_none_or(|candidate| *candidate != rollout) {
+        if current.is_none_or(|deployment| *deployment != rollout) {
             report.plan.deployment = Some(rollout);
         }
     }
@@ -328,10 +328,10 @@ struct SystemGroup<'a, 'b, 'c> {
     placer: &'b mut Placer<'a>,
     ask: &'b Ask<'a>,
     ids: &'b mut Random,
-    deployment: Option<DeploymentId>,
+    deployment_id: Option<DeploymentId>,
     /// By node, the stopping allocations that still hold the capacity that a new one needs.
     stopping: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
-    gatekeeper: &'b DependencyGate,
+    dependency_gate: &'b DependencyGate,
 }
 
 impl SystemGroup<'_, '_, '_> {
@@ -345,7 +345,7 @@ impl SystemGroup<'_, '_, '_> {
     ) -> bool {
         let group = self.ask.group;
         let mut run = PlacementRun::new(self.placer, self.ask);
-        let (mut to_update, misplaced): (Vec<_>, Vec<_>) =
+        let (mut to_update, infeasible): (Vec<_>, Vec<_>) =
             std::mem::take(&mut partitioned.destructive).into_iter().partition(|allocation| {
                 self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_feasible_if_empty(row))
             });
@@ -353,7 +353,7 @@ impl SystemGroup<'_, '_, '_> {
         // lacks may return soon, such as a VPN's network, or the plugins that an agent reports shortly after it starts.
         let (state, ask) = (self.placer.state, self.ask);
         let (excluded, temporarily_unfit): (Vec<_>, Vec<_>) =
-            misplaced.into_iter().partition(|allocation| is_excluded(ask, state, allocation));
+            infeasible.into_iter().partition(|allocation| is_excluded(ask, state, allocation));
         for allocation in &excluded {
             run.stop(self.placer, allocation);
             self.report.plan.stops.push(stop(allocation, reason::NOT_NEEDED));
@@ -362,7 +362,7 @@ impl SystemGroup<'_, '_, '_> {
         partitioned.desired.ignore += temporarily_unfit.len() as u64;
         let occupied = to_update.iter().chain(&excluded).chain(&temporarily_unfit);
         let occupied: Vec<NodeId> = occupied.map(|allocation| allocation.node_id).collect();
-        let free: Vec<u32> = (0..self.placer.fleet.len() as u32)
+        let vacant_rows: Vec<u32> = (0..self.placer.fleet.len() as u32)
             .filter(|row| {
                 let node = self.placer.fleet.node(*row);
                 run.is_in_scope(*row)
@@ -371,14 +371,14 @@ impl SystemGroup<'_, '_, '_> {
                     })
             })
             .collect();
-        let mut to_place: Vec<u32> = free.iter().copied().filter(|row| run.is_feasible(*row)).collect();
+        let mut to_place: Vec<u32> = vacant_rows.iter().copied().filter(|row| run.is_feasible(*row)).collect();
         self.add_to_deployment(cx, &partitioned, to_update.len(), rollout, context);
-        let in_deployment = |existing: &&Arc<Allocation>| Some(existing.deployment_id) == self.deployment;
+        let in_deployment = |existing: &&Arc<Allocation>| Some(existing.deployment_id) == self.deployment_id;
         let not_yet_healthy =
             partitioned.retained.values().filter(in_deployment).filter(|existing| !is_healthy(existing)).count();
         let updated_in_place = partitioned.in_place.len();
         for allocation in partitioned.in_place.drain(..) {
-            let deployment_id = self.deployment.unwrap_or_default();
+            let deployment_id = self.deployment_id.unwrap_or_default();
             self.report.plan.in_place.push(InPlaceUpdate {
                 id: allocation.id,
                 deployment_id,
@@ -394,7 +394,7 @@ impl SystemGroup<'_, '_, '_> {
             canaries.unwrap_or_else(|| self.update_budget(cx, &partitioned, to_update.len()))
         };
         let mut withheld = 0;
-        if !self.gatekeeper.allows_placement(&group.name) {
+        if !self.dependency_gate.allows_placement(&group.name) {
             partitioned.desired.place += to_place.len() as u64;
             partitioned.desired.ignore += to_update.len() as u64;
             withheld = std::mem::take(&mut to_update).len() + std::mem::take(&mut to_place).len();
@@ -402,7 +402,7 @@ impl SystemGroup<'_, '_, '_> {
 
         let mut batch = PlacementBatch {
             task_group: group.name.clone(),
-            resources: self.ask.template.clone(),
+            resources: self.ask.resources_template.clone(),
             ..PlacementBatch::default()
         };
         // A node that lacks something counts as exhausted, so the deployment does not wait for it and time out. It does
@@ -411,7 +411,7 @@ impl SystemGroup<'_, '_, '_> {
         for allocation in &to_update {
             if update_budget == 0 {
                 match self.fits_replacement(&mut run, allocation) {
-                    true if is_blocked || self.deployment.is_some() => waiting += 1,
+                    true if is_blocked || self.deployment_id.is_some() => waiting += 1,
                     // Without a deployment nothing else triggers these updates. The exit of the allocations replaced
                     // now unblocks the evaluation.
                     _ => exhausted += 1,
@@ -446,14 +446,14 @@ impl SystemGroup<'_, '_, '_> {
         let changed = updated_in_place + batch.placements.len() + waiting + withheld;
         // Exhausted nodes are not counted, or the deployment would wait for them until it fails.
         let group_state = rollout.as_mut().and_then(|rollout| rollout.task_groups.get_mut(&group.name));
-        if let Some(group_state) = group_state.filter(|_| self.deployment.is_some()) {
+        if let Some(group_state) = group_state.filter(|_| self.deployment_id.is_some()) {
             // An allocation that was healthy and is gone stays counted as healthy.
             group_state.desired_total = group_state.healthy_allocs + (not_yet_healthy + changed) as i64;
         }
         let nothing_runs = batch.placements.is_empty() && partitioned.retained.is_empty() && withheld == 0;
         self.report.queued.insert(group.name.clone(), exhausted);
-        self.gatekeeper.record_blocked(self.report, &group.name, withheld);
-        if exhausted > 0 || nothing_runs && !free.is_empty() {
+        self.dependency_gate.record_blocked(self.report, &group.name, withheld);
+        if exhausted > 0 || nothing_runs && !vacant_rows.is_empty() {
             let mut metric = run.metric(self.placer);
             metric.coalesced_failures = (exhausted - 1).max(0);
             let eligibility = run.class_eligibility(self.placer);
@@ -496,13 +496,13 @@ impl SystemGroup<'_, '_, '_> {
             run.place_on(self.placer, row, &request).or_else(|| self.place_on_full_node(run, row, &request))?;
         run.commit(self.placer, &choice);
         let id = self.ids.allocation_id();
-        self.report.preempt(&self.ask.group.name, id, &choice.preempted);
+        self.report.record_preemptions(&self.ask.group.name, id, &choice.preempted);
         Some(Placement {
             id,
             node_id: self.placer.fleet.node(row)?.id,
             resources: choice.resources.clone(),
             previous: previous.map(|previous| previous.id).unwrap_or_default(),
-            deployment_id: self.deployment.unwrap_or_default(),
+            deployment_id: self.deployment_id.unwrap_or_default(),
             preempted: choice.preempted,
             ..Placement::default()
         })
@@ -535,7 +535,7 @@ impl SystemGroup<'_, '_, '_> {
         updates: usize,
         rollout: Option<&mut Deployment>,
     ) -> Option<usize> {
-        let rollout = rollout.filter(|rollout| Some(rollout.id) == self.deployment)?;
+        let rollout = rollout.filter(|rollout| Some(rollout.id) == self.deployment_id)?;
         let group_state = rollout
             .task_groups
             .get_mut(&self.ask.group.name)
@@ -555,17 +555,17 @@ impl SystemGroup<'_, '_, '_> {
         let Some(update) = strategy(self.ask.group).filter(|_| self.ask.job.kind == JobType::System) else {
             return pending_updates;
         };
-        let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
-        let Some(current) = cx.deployment else { return parallel };
-        let mut update_budget = parallel;
+        let max_parallel = usize::try_from(update.max_parallel).unwrap_or(0);
+        let Some(current) = cx.deployment else { return max_parallel };
+        let mut budget = max_parallel;
         for allocation in partitioned.retained.values().filter(|allocation| allocation.deployment_id == current.id) {
             match allocation.deployment_status.as_ref().and_then(|status| status.healthy) {
                 Some(false) => return 0,
                 Some(true) => {}
-                None => update_budget = update_budget.saturating_sub(1),
+                None => budget = budget.saturating_sub(1),
             }
         }
-        update_budget
+        budget
     }
 
     /// Adds the group to a deployment, if this version needs one.
@@ -594,9 +594,9 @@ impl SystemGroup<'_, '_, '_> {
                 deployment::running_description(rollout).clone_into(&mut rollout.status_description);
             }
         }
-        self.deployment = rollout
+        self.deployment_id = rollout
             .as_ref()
-            .filter(|candidate| candidate.status.is_active() && candidate.task_groups.contains_key(name))
-            .map(|candidate| candidate.id);
+            .filter(|deployment| deployment.status.is_active() && deployment.task_groups.contains_key(name))
+            .map(|deployment| deployment.id);
     }
 }

@@ -92,9 +92,12 @@ impl Target {
         let candidates = existing.keys().map(|name| name.as_str()).filter(|name| digits(name) == expected_digits);
         let name = nomadd_text::nearest(misspelled, candidates)?;
         // A short last segment is a different word, not a typo: `cpu.id` does not mean `cpu.os`.
-        let [input_segment, suggested_segment] = [misspelled.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
-        (input_segment.len() > 4 || input_segment == suggested_segment || nomadd_text::nearest(input_segment, [suggested_segment]).is_some())
-            .then(|| format!("${{{kind}.{name}}}"))
+        let [input_segment, suggested_segment] =
+            [misspelled.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
+        (input_segment.len() > 4
+            || input_segment == suggested_segment
+            || nomadd_text::nearest(input_segment, [suggested_segment]).is_some())
+        .then(|| format!("${{{kind}.{name}}}"))
     }
 }
 

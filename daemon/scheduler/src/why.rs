@@ -129,17 +129,17 @@ fn explain_group(
         .collect();
     // The canaries of a service job are in addition to its count.
     let is_extra_canary = |allocation: &Allocation| !job.kind.is_system() && is_canary(allocation);
-    let done = |allocation: &Allocation| job.kind.is_batch() && has_completed(allocation);
+    let is_finished_batch = |allocation: &Allocation| job.kind.is_batch() && has_completed(allocation);
     let counted = allocations
         .iter()
-        .filter(|allocation| !is_terminal(allocation) && !is_extra_canary(allocation) || done(allocation))
+        .filter(|allocation| !is_terminal(allocation) && !is_extra_canary(allocation) || is_finished_batch(allocation))
         .count();
     let old = allocations.iter().filter(|allocation| is_old(allocation) && !is_terminal(allocation)).count();
     let running = allocations
         .iter()
         .filter(|allocation| allocation.client_status == ClientStatus::Running && !is_terminal(allocation))
         .count();
-    let completed = allocations.iter().filter(|allocation| done(allocation)).count();
+    let completed = allocations.iter().filter(|allocation| is_finished_batch(allocation)).count();
     let ask = Ask::new(job, group, state);
     let desired = match job.kind.is_system() && group.count > 0 {
         true => fleet
@@ -169,20 +169,20 @@ fn explain_group(
         dependencies::explain(state, job, group, gates, &mut explanation);
     } else if missing > failed || is_blocked || lacks_nodes {
         // A system job needs no placement on a node that already runs it.
-        let is_served = |allocation: &Allocation| {
-            job.kind.is_system() && !is_old(allocation) && (!is_terminal(allocation) || done(allocation))
+        let occupies_node = |allocation: &Allocation| {
+            job.kind.is_system() && !is_old(allocation) && (!is_terminal(allocation) || is_finished_batch(allocation))
         };
-        let served = allocations
+        let occupied_nodes = allocations
             .iter()
-            .filter(|allocation| is_served(allocation))
+            .filter(|allocation| occupies_node(allocation))
             .map(|allocation| allocation.node_id)
             .collect();
-        explain_missing(state, fleet, job, &ask, &served, &mut explanation);
+        explain_missing(state, fleet, job, &ask, &occupied_nodes, &mut explanation);
     }
     explain_allocations(state, job, &allocations, &mut explanation);
     if let Some(latest) = state.latest_deployment(&job.namespace, &job.id) {
-        let current = latest.belongs_to_job_version(job);
-        if current && matches!(latest.status, DeploymentStatus::Paused | DeploymentStatus::Failed) {
+        let is_current = latest.belongs_to_job_version(job);
+        if is_current && matches!(latest.status, DeploymentStatus::Paused | DeploymentStatus::Failed) {
             explanation.reasons.push(format!("deployment {}: {}", latest.id.short(), latest.status_description));
             explanation.suggestions.push(match latest.status {
                 DeploymentStatus::Paused => {
@@ -193,7 +193,9 @@ fn explain_group(
                 }
                 _ => "fix the job and run it again, or revert to the previous version".to_owned(),
             });
-        } else if current && latest.status == DeploymentStatus::Running && !deployment::is_healthy(latest, &group.name)
+        } else if is_current
+            && latest.status == DeploymentStatus::Running
+            && !deployment::is_healthy(latest, &group.name)
         {
             explain_deployment(state, latest, group, &mut explanation);
         }
@@ -239,7 +241,7 @@ fn format_command(name: &str, namespace: &str, arguments: &str) -> String {
 
 /// The deployment that the scheduler treats as current.
 fn current_deployment<'a>(state: &'a State, job: &Job) -> Option<&'a Deployment> {
-    let latest = state.latest_deployment(&job.namespace, &job.id).map(|found| &**found);
+    let latest = state.latest_deployment(&job.namespace, &job.id).map(|deployment| &**deployment);
     deployment::current(Some(job), latest).0
 }
 
@@ -255,10 +257,12 @@ fn explain_deployment(state: &State, rollout: &Deployment, group: &TaskGroup, ex
             explanation.suggestions.push(format!("promote them with {promote}"));
         }
     }
-    let waiting = group_state.placed_allocs - group_state.healthy_allocs - group_state.unhealthy_allocs; if group_state.unhealthy_allocs > 0 {
-        explanation
-            .reasons
-            .push(format!("{} of the new version are unhealthy, so no more are replaced", group_state.unhealthy_allocs));
+    let waiting = group_state.placed_allocs - group_state.healthy_allocs - group_state.unhealthy_allocs;
+    if group_state.unhealthy_allocs > 0 {
+        explanation.reasons.push(format!(
+            "{} of the new version are unhealthy, so no more are replaced",
+            group_state.unhealthy_allocs
+        ));
     } else if waiting > 0 && group.update.as_ref().is_some_and(|update| update.health_check == "manual") {
         explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set manually"));
         explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", rollout.id));
@@ -279,7 +283,7 @@ fn explain_missing(
     fleet: &Fleet,
     job: &Job,
     ask: &Ask<'_>,
-    served: &BTreeSet<NodeId>,
+    occupied_nodes: &BTreeSet<NodeId>,
     explanation: &mut Explanation,
 ) {
     let nodes: Vec<&Node> = state.nodes().map(|node| &**node).collect();
@@ -295,29 +299,30 @@ fn explain_missing(
     };
     let (mut feasible_nodes, mut excluded) = (Vec::new(), Vec::new());
     let unplaced = volumes::UnplacedVolumes::new(state, ask);
-    let mut general = BTreeSet::new();
+    let mut general_findings = BTreeSet::new();
     for node in nodes {
         if let Err((reason, help)) = obstacles::check_scope(job, node) {
             record(reason, help);
             continue;
         }
         let mut node_obstacles = obstacles::collect(ask, node);
-        let volume_findings = if served.contains(&node.id) { Vec::new() } else { unplaced.findings(state, ask, node) };
+        let volume_findings =
+            if occupied_nodes.contains(&node.id) { Vec::new() } else { unplaced.findings(state, ask, node) };
         let is_excluded = !node_obstacles.is_empty() || !volume_findings.is_empty();
         for finding in volume_findings {
             match finding {
-                volumes::Finding::General(reason, help) => drop(general.insert((reason, help))),
+                volumes::Finding::General(reason, help) => drop(general_findings.insert((reason, help))),
                 volumes::Finding::PerNode(reason, help) => node_obstacles.push((reason, help)),
             }
         }
         if is_excluded {
             excluded.push(node);
-        } else if !served.contains(&node.id) {
+        } else if !occupied_nodes.contains(&node.id) {
             feasible_nodes.push(node);
         }
         node_obstacles.into_iter().for_each(|(reason, help)| record(reason, help));
     }
-    for (reason, help) in general {
+    for (reason, help) in general_findings {
         explanation.reasons.push(reason);
         explanation.suggestions.push(help);
     }
@@ -332,7 +337,7 @@ fn explain_missing(
     }
     if !feasible_nodes.is_empty() {
         capacity::explain_resources(state, fleet, ask, &feasible_nodes, explanation);
-    } else if served.is_empty() {
+    } else if occupied_nodes.is_empty() {
         capacity::explain_size(fleet, ask, &excluded, explanation);
     }
 }
@@ -346,8 +351,8 @@ fn explain_unplaced_with_capacity(
     fitting: &[&Node],
     explanation: &mut Explanation,
 ) {
-    let mut free = fitting.to_vec();
-    let ruled_out = distinct::rule_out(state, ask, &mut free);
+    let mut candidates = fitting.to_vec();
+    let ruled_out = distinct::rule_out(state, ask, &mut candidates);
     if !ruled_out.is_empty() {
         explanation.suggestions.push("add nodes, or lower the count".to_owned());
     }
@@ -361,7 +366,7 @@ fn explain_unplaced_with_capacity(
             let number = u16::try_from(port.value).unwrap_or(0);
             usage.is_some_and(|usage| usage.addresses().any(|address| usage.port_use_count(address, number) > 0))
         };
-        free.retain(|node| !is_port_taken(node));
+        candidates.retain(|node| !is_port_taken(node));
         let count = nodes.iter().filter(|node| is_port_taken(node)).count();
         if count > 0 {
             explanation.reasons.push(format!(
@@ -372,10 +377,10 @@ fn explain_unplaced_with_capacity(
             explanation.suggestions.push(format!("use a dynamic port instead of the static port {}", port.value));
         }
     }
-    if free.is_empty() {
+    if candidates.is_empty() {
         return;
     }
-    if let Some(failures) = offer_failures(state, ask, &free) {
+    if let Some(failures) = offer_failures(state, ask, &candidates) {
         let failures: Vec<String> = failures.into_iter().collect();
         explanation.reasons.push(format!(
             "nodes with free capacity cannot assign the requested ports, cores or devices: {}",
@@ -383,11 +388,11 @@ fn explain_unplaced_with_capacity(
         ));
         return;
     }
-    let (count, job) = (free.len(), ask.job);
+    let (count, job) = (candidates.len(), ask.job);
     let current = current_deployment(state, job);
     // A system job is placed on new nodes regardless of its deployment's status.
     if !job.kind.is_system() && !deployment::allows_new_placements(current, &ask.group.name) {
-        let status_text = match current.map(|found| found.status) {
+        let status_text = match current.map(|deployment| deployment.status) {
             Some(DeploymentStatus::Failed) => "has failed; submit a changed version",
             _ => "allows no further placements",
         };
@@ -420,10 +425,10 @@ fn explain_allocations(state: &State, job: &Job, allocations: &[&Arc<Allocation>
             findings.entry(text).or_insert_with(|| (allocation.id.short(), help, 0)).2 += 1;
         }
     }
-    for (text, (first, help, count)) in findings {
+    for (text, (first_id, help, count)) in findings {
         explanation.reasons.push(match count {
-            1 => format!("allocation {first}{text}"),
-            _ => format!("allocation {first} (and {} more){text}", count - 1),
+            1 => format!("allocation {first_id}{text}"),
+            _ => format!("allocation {first_id} (and {} more){text}", count - 1),
         });
         explanation.suggestions.extend(help);
     }
@@ -447,9 +452,9 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
                 findings.push((format!(" failed: {}", allocation.client_description), None));
             }
             let policy = reschedule::policy(state.job_for_allocation(allocation).map(|job| &**job), allocation);
-            let is_final = deployment::failed_with_deployment(current_deployment(state, job), allocation);
+            let failed_with_deployment = deployment::failed_with_deployment(current_deployment(state, job), allocation);
             match reschedule::next_reschedule_time(policy, allocation, reschedule::failed_at(allocation)) {
-                _ if is_final && !job.kind.is_system() => {
+                _ if failed_with_deployment && !job.kind.is_system() => {
                     let text = " stays failed: its deployment has failed; submit a changed version";
                     findings.push((text.to_owned(), None));
                 }

@@ -25,8 +25,8 @@ fn main() {
         _ => vec![(20, 1000, 5000), (500, 1000, 5000)],
     };
     for (jobs, count, nodes) in loads {
-        let reactor = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-        let (seconds, placed) = reactor.block_on(run(jobs, count, nodes));
+        let tokio_runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+        let (seconds, placed) = tokio_runtime.block_on(run(jobs, count, nodes));
         println!(
             "{}",
             serde_json::json!({
@@ -36,7 +36,7 @@ fn main() {
                 "load": format!("durable; {placed} placed in {seconds:.2} s, first registration to all placed"),
             })
         );
-        reactor.shutdown_background();
+        tokio_runtime.shutdown_background();
     }
 }
 
@@ -45,8 +45,9 @@ async fn run(jobs: usize, count: usize, nodes: usize) -> (f64, usize) {
         tempfile::tempdir_in(std::env::var("NOMADD_BENCH_DIR").unwrap_or_else(|_| "/var/tmp".into())).unwrap();
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = Runtime::real(threads);
-    let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
-    let config = nomadd_raft::Config::new(directory.path().join("raft"), name, Durability::Sync, runtime.clone());
+    let raft_server = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
+    let config =
+        nomadd_raft::Config::new(directory.path().join("raft"), raft_server, Durability::Sync, runtime.clone());
     let (raft, _) = Raft::open(config).await.unwrap();
     let mut config = Config::new(directory.path().join("server"));
     config.job_max_priority = 100;

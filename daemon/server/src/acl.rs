@@ -48,8 +48,8 @@ const MAX_LINKS: usize = 1024;
 /// A server's in-memory ACL state.
 #[derive(Debug, Default)]
 pub(crate) struct AclState {
-    writes: Mutex<()>,
-    pub(crate) rules: AclCache,
+    write_lock: Mutex<()>,
+    pub(crate) rules_cache: AclCache,
 }
 
 /// Returns Nomad's error if ACLs are disabled.
@@ -71,7 +71,7 @@ fn require_authoritative_region(server: &Server) -> EndpointResult<()> {
 /// Locks out other ACL writes, and returns a state that contains all earlier ones.
 async fn begin_write(server: &Server) -> EndpointResult<(MutexGuard<'_, ()>, Arc<State>)> {
     require_enabled(server)?;
-    let guard = server.acl().writes.lock().await;
+    let guard = server.acl().write_lock.lock().await;
     server.barrier().await?;
     Ok((guard, server.state()))
 }

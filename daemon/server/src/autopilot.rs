@@ -138,7 +138,7 @@ pub fn is_healthy(status: &ServerStatus, settings: &Settings) -> bool {
     let has_recent_contact = raft_member.leader
         || raft_member
             .last_contact
-            .is_some_and(|since| since <= settings.last_contact_threshold.to_std().max(MIN_CONTACT_THRESHOLD));
+            .is_some_and(|elapsed| elapsed <= settings.last_contact_threshold.to_std().max(MIN_CONTACT_THRESHOLD));
     has_recent_contact && raft_member.lag <= settings.max_trailing_logs
 }
 
@@ -149,7 +149,8 @@ const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Decides the next actions, with at most one change of voters. All times must come from the monotonic clock, because
 /// the wall clock of a host that has just booted may be stepped.
-pub fn decide(servers: &BTreeMap<ServerId, ServerStatus>,
+pub fn decide(
+    servers: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
     history: &mut HealthHistory,
     now: Time,
@@ -157,7 +158,8 @@ pub fn decide(servers: &BTreeMap<ServerId, ServerStatus>,
     track_since(&mut history.healthy_since, servers, now, |status| is_healthy(status, settings));
     track_since(&mut history.missing_since, servers, now, |status| status.gossip_status != Some(GossipStatus::Alive));
     let mut actions = Vec::new();
-    for (id, status) in servers { match (&status.raft_member, status.gossip_status) {
+    for (id, status) in servers {
+        match (&status.raft_member, status.gossip_status) {
             (None, Some(GossipStatus::Alive)) => actions.push(Action::Add(*id, status.server.clone())),
             (Some(raft_member), Some(GossipStatus::Alive)) if raft_member.server != status.server => {
                 // A new server contacts the leader at its address in the Raft configuration, so that address is
@@ -178,7 +180,8 @@ pub fn decide(servers: &BTreeMap<ServerId, ServerStatus>,
 
 /// Tracks since when a condition has held for each server.
 fn track_since(
-    since: &mut BTreeMap<ServerId, Time>, servers: &BTreeMap<ServerId, ServerStatus>,
+    since: &mut BTreeMap<ServerId, Time>,
+    servers: &BTreeMap<ServerId, ServerStatus>,
     now: Time,
     condition: impl Fn(&ServerStatus) -> bool,
 ) {
@@ -188,13 +191,16 @@ fn track_since(
     }
 }
 
-fn decide_voter_change(servers: &BTreeMap<ServerId, ServerStatus>,
+fn decide_voter_change(
+    servers: &BTreeMap<ServerId, ServerStatus>,
     settings: &Settings,
     history: &HealthHistory,
     now: Time,
 ) -> Option<Action> {
     let members = || {
-        servers.iter().filter_map(|(id, status)| status.raft_member.as_ref().map(|raft_member| (*id, status, raft_member)))
+        servers
+            .iter()
+            .filter_map(|(id, status)| status.raft_member.as_ref().map(|raft_member| (*id, status, raft_member)))
     };
     let voter_count = members().filter(|(_, _, raft_member)| raft_member.voter).count();
     // A server that announced its leave is removed at once.
@@ -204,9 +210,11 @@ fn decide_voter_change(servers: &BTreeMap<ServerId, ServerStatus>,
             return Some(Action::Remove(id, "it left the cluster"));
         }
     }
-    let promoted = members().find(|(id, status, raft_member)| { let healthy_for = history.healthy_since.get(id).map(|since| now.since(*since));
+    let promoted = members().find(|(id, status, raft_member)| {
+        let healthy_for = history.healthy_since.get(id).map(|since| now.since(*since));
         !raft_member.voter
-            && status.gossip_status == Some(GossipStatus::Alive) && healthy_for.is_some_and(|elapsed| elapsed >= settings.server_stabilization_time)
+            && status.gossip_status == Some(GossipStatus::Alive)
+            && healthy_for.is_some_and(|elapsed| elapsed >= settings.server_stabilization_time)
     });
     if let Some((id, ..)) = promoted {
         return Some(Action::Promote(id));
@@ -234,7 +242,8 @@ fn decide_voter_change(servers: &BTreeMap<ServerId, ServerStatus>,
         remaining as u64 >= settings.min_quorum && remaining >= 2 && (voter_count - unhealthy_voters) * 2 > voter_count
     };
     members()
-        .find(|(id, status, raft_member)| { is_dead(*id, status, raft_member)
+        .find(|(id, status, raft_member)| {
+            is_dead(*id, status, raft_member)
                 && !raft_member.leader
                 && (!raft_member.voter || keeps_quorum(voter_count - 1))
         })
@@ -267,7 +276,8 @@ mod tests {
         decide(servers, &Settings::default(), history, time_at(seconds))
     }
     /// Sets a server's gossip status and its last contact.
-    fn set_status(servers: &mut BTreeMap<ServerId, ServerStatus>,
+    fn set_status(
+        servers: &mut BTreeMap<ServerId, ServerStatus>,
         number: u8,
         gossip_status: Option<GossipStatus>,
         last_contact: Option<std::time::Duration>,
@@ -283,23 +293,23 @@ mod tests {
 
     #[test]
     fn a_new_server_is_added_and_promoted_after_the_stabilization_time() {
-        let mut status = BTreeMap::from([(id(1), raft_peer(1, true))]);
-        status.insert(
+        let mut servers = BTreeMap::from([(id(1), raft_peer(1, true))]);
+        servers.insert(
             id(2),
             ServerStatus { server: server(2), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
         let mut history = HealthHistory::default();
-        assert_eq!(decide_at(&status, &mut history, 0), [Action::Add(id(2), server(2))]);
-        status.insert(id(2), raft_peer(2, false));
-        assert_eq!(decide_at(&status, &mut history, 1), []);
-        assert_eq!(decide_at(&status, &mut history, 10), []);
-        let mut lagging = status.clone();
+        assert_eq!(decide_at(&servers, &mut history, 0), [Action::Add(id(2), server(2))]);
+        servers.insert(id(2), raft_peer(2, false));
+        assert_eq!(decide_at(&servers, &mut history, 1), []);
+        assert_eq!(decide_at(&servers, &mut history, 10), []);
+        let mut lagging = servers.clone();
         if let Some(raft_member) = lagging.get_mut(&id(2)).and_then(|peer| peer.raft_member.as_mut()) {
             raft_member.lag = 1000;
         }
         assert_eq!(decide_at(&lagging, &mut history, 11), [], "lag restarts the stabilization time");
-        assert_eq!(decide_at(&status, &mut history, 12), []);
-        assert_eq!(decide_at(&status, &mut history, 22), [Action::Promote(id(2))]);
+        assert_eq!(decide_at(&servers, &mut history, 12), []);
+        assert_eq!(decide_at(&servers, &mut history, 22), [Action::Promote(id(2))]);
     }
 
     #[test]
@@ -354,7 +364,9 @@ mod tests {
 
     #[test]
     fn the_leader_updates_its_own_address_before_it_adds_servers() {
-        let mut servers = BTreeMap::from([(id(1), raft_peer(1, true))]); servers.insert(id(0),
+        let mut servers = BTreeMap::from([(id(1), raft_peer(1, true))]);
+        servers.insert(
+            id(0),
             ServerStatus { server: server(0), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
         if let Some(raft_member) = servers.get_mut(&id(1)).and_then(|status| status.raft_member.as_mut()) {
@@ -373,7 +385,8 @@ mod tests {
         if let Some(status) = servers.get_mut(&id(3)) {
             status.server.address = "10.0.0.9:4647".into();
         }
-        servers.insert(id(4),
+        servers.insert(
+            id(4),
             ServerStatus { server: server(4), gossip_status: Some(GossipStatus::Alive), raft_member: None },
         );
         let actions = decide_at(&servers, &mut HealthHistory::default(), 5);

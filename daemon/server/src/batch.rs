@@ -87,7 +87,7 @@ fn shutdown_error() -> EndpointError {
 
 struct PendingWrite<B: BatchWriter> {
     write: Pin<Box<dyn Future<Output = Result<Committed, ProposeError>> + Send>>,
-    reply_to: Vec<Responder<B::Output>>,
+    responders: Vec<Responder<B::Output>>,
     metadata: B::Metadata,
 }
 
@@ -115,7 +115,7 @@ async fn run<B: BatchWriter>(mut writer: B, raft: Raft, mut receiver: mpsc::Rece
                 None => return,
             }
         };
-        let Some((item, reply_to)) = first else {
+        let Some((item, responder)) = first else {
             // The in-flight limit is reached or all senders are gone, so wait for the oldest write.
             let Some(oldest) = in_flight.front_mut() else { return };
             let outcome = (&mut oldest.write).await;
@@ -123,15 +123,15 @@ async fn run<B: BatchWriter>(mut writer: B, raft: Raft, mut receiver: mpsc::Rece
             continue;
         };
         let (mut weight, mut items, mut responders) = (0, Vec::new(), Vec::new());
-        let mut next = Some((item, reply_to));
-        while let Some((item, reply_to)) = next {
+        let mut next = Some((item, responder));
+        while let Some((item, responder)) = next {
             match writer.reject_early(&item) {
                 // The sender may have been cancelled.
-                Some(output) => drop(reply_to.send(Ok(output))),
+                Some(output) => drop(responder.send(Ok(output))),
                 None => {
                     weight += B::weight(&item);
                     items.push(item);
-                    responders.push(reply_to);
+                    responders.push(responder);
                 }
             }
             next = if weight < B::MAX_WEIGHT { receiver.try_recv().ok() } else { None };
@@ -145,7 +145,7 @@ async fn run<B: BatchWriter>(mut writer: B, raft: Raft, mut receiver: mpsc::Rece
         let mut write: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move { raft.propose(command).await });
         // The first poll submits the command to the log, which preserves the order of the writes.
         match poll_once(&mut write).await {
-            None => in_flight.push_back(PendingWrite { write, reply_to: responders, metadata }),
+            None => in_flight.push_back(PendingWrite { write, responders, metadata }),
             Some(outcome) => respond(&mut writer, outcome, responders, metadata),
         }
     }
@@ -165,29 +165,31 @@ fn complete_oldest<B: BatchWriter>(
     outcome: Result<Committed, ProposeError>,
 ) {
     if let Some(oldest) = in_flight.pop_front() {
-        respond(writer, outcome, oldest.reply_to, oldest.metadata);
+        respond(writer, outcome, oldest.responders, oldest.metadata);
     }
 }
 
 fn respond<B: BatchWriter>(
     writer: &mut B,
     outcome: Result<Committed, ProposeError>,
-    responders: Vec<Responder<B::Output>>, metadata: B::Metadata) {
+    responders: Vec<Responder<B::Output>>,
+    metadata: B::Metadata,
+) {
     let rejection = match outcome {
         Ok(Committed { index, response, .. }) => match response {
             Response::Refused(reason) => EndpointError::from(reason),
             response => {
                 let results = writer.outputs(index, response, metadata);
-                for (output, reply_to) in results.into_iter().zip(responders) {
+                for (output, responder) in results.into_iter().zip(responders) {
                     // The sender may have been cancelled.
-                    let _ = reply_to.send(Ok(output));
+                    let _ = responder.send(Ok(output));
                 }
                 return;
             }
         },
         Err(error) => EndpointError::from(error),
     };
-    for reply_to in responders {
-        let _ = reply_to.send(Err(rejection.clone()));
+    for responder in responders {
+        let _ = responder.send(Err(rejection.clone()));
     }
 }

@@ -119,12 +119,12 @@ impl BlockedEvaluations {
         if self.conflicts.is_empty() {
             return Vec::new();
         }
-        let failed = self.evaluations.values().filter(|evaluation| {
+        let due = self.evaluations.values().filter(|evaluation| {
             evaluation.triggered_by == Trigger::MaxPlans
                 && self.conflicts.get(&job_key(evaluation)).is_none_or(|conflict| conflict.retry_at <= now)
         });
-        let failed: Vec<_> = failed.map(|evaluation| evaluation.id).collect();
-        self.release(&failed)
+        let due: Vec<_> = due.map(|evaluation| evaluation.id).collect();
+        self.release(&due)
     }
 
     /// Stops tracking a job that is fully placed, stopped or purged. Returns its blocked evaluations.
@@ -167,12 +167,12 @@ impl BlockedEvaluations {
     }
 
     fn missed_a_change(&self, evaluation: &Evaluation) -> bool {
-        let seen = evaluation.snapshot_index;
+        let snapshot_index = evaluation.snapshot_index;
         if evaluation.node_id.is_some() {
-            return self.node_changes.get(&evaluation.node_id).is_some_and(|(index, _)| *index > seen);
+            return self.node_changes.get(&evaluation.node_id).is_some_and(|(index, _)| *index > snapshot_index);
         }
         self.class_changes.iter().any(|(class, (index, _))| {
-            *index > seen
+            *index > snapshot_index
                 && (evaluation.escaped_computed_class
                     || evaluation.class_eligibility.get(class.as_str()).copied().unwrap_or(true))
         })

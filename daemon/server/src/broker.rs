@@ -127,8 +127,8 @@ pub struct Broker {
     ready: BTreeSet<ReadyKey>,
     delayed: BTreeSet<(Time, EvaluationId)>,
     timeouts: BTreeSet<(Time, EvaluationId)>,
-    pending: usize,
-    in_flight: usize,
+    pending_count: usize,
+    in_flight_count: usize,
     last_token: u64,
 }
 
@@ -142,8 +142,8 @@ impl Broker {
             ready: BTreeSet::new(),
             delayed: BTreeSet::new(),
             timeouts: BTreeSet::new(),
-            pending: 0,
-            in_flight: 0,
+            pending_count: 0,
+            in_flight_count: 0,
             last_token: 0,
         }
     }
@@ -197,7 +197,7 @@ impl Broker {
         tracked.deliveries += 1;
         tracked.stage = Stage::InFlight(token, Some(deadline));
         self.timeouts.insert((deadline, id));
-        self.in_flight += 1;
+        self.in_flight_count += 1;
         Some(Delivery { evaluation: Arc::clone(&tracked.evaluation), token })
     }
 
@@ -285,11 +285,11 @@ impl Broker {
                     if let Some(slot) = self.jobs.get_mut(&key)
                         && slot.pending.remove(&pending_key(&tracked.evaluation))
                     {
-                        self.pending -= 1;
+                        self.pending_count -= 1;
                     }
                 }
                 Stage::InFlight(_, deadline) => {
-                    self.in_flight -= 1;
+                    self.in_flight_count -= 1;
                     if let Some(deadline) = deadline {
                         self.timeouts.remove(&(deadline, id));
                     }
@@ -307,7 +307,12 @@ impl Broker {
 
     /// Returns the counts of evaluations by stage.
     pub fn stats(&self) -> Stats {
-        Stats { ready: self.ready.len(), in_flight: self.in_flight, pending: self.pending, delayed: self.delayed.len() }
+        Stats {
+            ready: self.ready.len(),
+            in_flight: self.in_flight_count,
+            pending: self.pending_count,
+            delayed: self.delayed.len(),
+        }
     }
 
     /// Ready evaluations by type of scheduler.
@@ -337,7 +342,7 @@ impl Broker {
             self.ready.remove(&ready_key(&displaced.evaluation));
             displaced.stage = Stage::Pending;
             slot.pending.insert(pending_key(&displaced.evaluation));
-            self.pending += 1;
+            self.pending_count += 1;
             slot.current = None;
         }
         let Some(tracked) = self.tracked.get_mut(&id) else { return Vec::new() };
@@ -345,7 +350,7 @@ impl Broker {
             Some(current) if current != id => {
                 tracked.stage = Stage::Pending;
                 if slot.pending.insert(pending_key(&tracked.evaluation)) {
-                    self.pending += 1;
+                    self.pending_count += 1;
                 }
                 Vec::new()
             }
@@ -366,7 +371,7 @@ impl Broker {
                 if let Some(deadline) = deadline {
                     self.timeouts.remove(&(*deadline, id));
                 }
-                self.in_flight -= 1;
+                self.in_flight_count -= 1;
                 Ok(())
             }
             _ => Err(StaleDelivery),
@@ -408,13 +413,13 @@ impl Broker {
         let next = slot.pending.pop_last();
         // An evaluation of higher priority may be older than those that it supersedes, and its worker must see the
         // state that triggered them.
-        let newest = slot.pending.iter().map(|(_, index, _)| *index).max();
-        if let (Some((_, index, next)), Some(newest)) = (next, newest)
-            && newest > index
+        let newest_index = slot.pending.iter().map(|(_, index, _)| *index).max();
+        if let (Some((_, index, next)), Some(newest_index)) = (next, newest_index)
+            && newest_index > index
             && let Some(tracked) = self.tracked.get_mut(&next)
         {
             let evaluation = Arc::make_mut(&mut tracked.evaluation);
-            evaluation.snapshot_index = evaluation.snapshot_index.max(newest);
+            evaluation.snapshot_index = evaluation.snapshot_index.max(newest_index);
         }
         // A delayed evaluation is never superseded: after the clock was stepped back, a newer evaluation would leave
         // the delayed work to it.
@@ -422,7 +427,7 @@ impl Broker {
             |id: &EvaluationId| self.tracked.get(id).is_some_and(|tracked| tracked.evaluation.wait_until.0 != 0);
         let superseded: Vec<_> = slot.pending.iter().map(|(_, _, id)| *id).filter(|id| !is_delayed(id)).collect();
         slot.pending.retain(|(_, _, id)| is_delayed(id));
-        self.pending -= superseded.len() + usize::from(next.is_some());
+        self.pending_count -= superseded.len() + usize::from(next.is_some());
         for id in &superseded {
             self.tracked.remove(id);
         }

@@ -104,7 +104,8 @@ impl Cluster {
     /// Why this server has no leader, if it knows: what blocks the bootstrap, or which voters are unreachable.
     pub(crate) fn no_leader_cause(&self) -> Option<String> {
         let statuses = self.server_statuses();
-        let voters: Vec<&ServerStatus> = statuses.values()
+        let voters: Vec<&ServerStatus> = statuses
+            .values()
             .filter(|status| status.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
             .collect();
         if voters.is_empty() {
@@ -157,13 +158,13 @@ impl Cluster {
         let health = server.raft().peer_health();
         let mut statuses: BTreeMap<ServerId, ServerStatus> = BTreeMap::new();
         for member in server.raft().configuration().members {
-            let found = health.iter().find(|health| health.id == member.id);
+            let peer_health = health.iter().find(|health| health.id == member.id);
             let raft_member = RaftMember {
                 server: member.server.clone(),
                 voter: member.voter,
                 leader: member.leader,
-                last_contact: found.and_then(|health| health.last_contact),
-                lag: found.map_or(0, |health| health.lag),
+                last_contact: peer_health.and_then(|health| health.last_contact),
+                lag: peer_health.map_or(0, |health| health.lag),
             };
             statuses.insert(
                 member.id,
@@ -248,11 +249,11 @@ impl Cluster {
     /// Records a message, and returns whether it differs from the last one.
     fn is_new_message(&self, message: &str) -> bool {
         let mut last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new_message = *last != message;
-        if is_new_message {
+        let is_new = *last != message;
+        if is_new {
             *last = message.to_owned();
         }
-        is_new_message
+        is_new
     }
 
     async fn hello(&self, address: &str, bootstrap: bool) -> Result<ServerHelloResponse, RpcError> {
@@ -298,8 +299,12 @@ impl Cluster {
         alive.retain(|peer| peer.bootstrap_expect == expect);
         if alive.len() < expect as usize {
             let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let cause =
-                diagnosis::missing_servers(&self.servers(), &server.config().region, expect, join_failure.as_deref());
+            let cause = diagnosis::explain_missing_servers(
+                &self.servers(),
+                &server.config().region,
+                expect,
+                join_failure.as_deref(),
+            );
             let message = format!("no cluster yet: {cause}");
             if self.is_new_message(&message) {
                 tracing::info!("{message}");
@@ -319,8 +324,8 @@ impl Cluster {
         }
         let mut servers = Vec::new();
         for peer in &alive {
-            let address = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc_address.clone() };
-            servers.push((peer.id, address));
+            let raft_server = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc_address.clone() };
+            servers.push((peer.id, raft_server));
             if peer.id == local_id {
                 continue;
             }
@@ -355,15 +360,16 @@ impl Cluster {
     /// A server without `bootstrap_expect` waits for the leader of its region to add it.
     fn log_waiting_reason(&self) {
         let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let cause = diagnosis::not_added(&self.servers(), &self.0.server.config().region, join_failure.as_deref());
+        let cause =
+            diagnosis::explain_not_added(&self.servers(), &self.0.server.config().region, join_failure.as_deref());
         let message = format!("no cluster yet: {cause}");
         if self.is_new_message(&message) {
             tracing::info!("{message}");
         }
     }
 
-    fn warn_unreachable(&self, server: &GossipServer, error: &RpcError) {
-        let message = format!("no cluster yet: {}", diagnosis::unreachable_rpc(server, error));
+    fn warn_unreachable(&self, peer: &GossipServer, error: &RpcError) {
+        let message = format!("no cluster yet: {}", diagnosis::explain_unreachable_rpc(peer, error));
         if self.is_new_message(&message) {
             tracing::warn!("{message}");
         }
@@ -449,26 +455,26 @@ impl Cluster {
     async fn perform(&self, action: Action) -> Result<(), String> {
         let (server, raft) = (&self.0.server, self.0.server.raft());
         match action {
-            Action::Add(id, address) => {
-                let response = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
+            Action::Add(id, raft_server) => {
+                let response = self.hello(&raft_server.address, false).await.map_err(|error| error.to_string())?;
                 if let Some(reason) = self.rejection_reason(id, &response) {
                     self.log_error_once(reason);
                     return Ok(());
                 }
                 server.set_cluster_mode(ClusterMode::MultiServer);
-                raft.add_learner(id, address.clone()).await.map_err(|error| error.to_string())?;
-                tracing::info!(name = %address.name, address = %address.address, "added a server as a non-voter");
+                raft.add_learner(id, raft_server.clone()).await.map_err(|error| error.to_string())?;
+                tracing::info!(name = %raft_server.name, address = %raft_server.address, "added a server as a non-voter");
                 Ok(())
             }
-            Action::UpdateAddress(id, address) => {
+            Action::UpdateAddress(id, raft_server) => {
                 // This server need not confirm its own identity.
                 if id != raft.id() {
-                    let response = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
+                    let response = self.hello(&raft_server.address, false).await.map_err(|error| error.to_string())?;
                     if response.id != id.0 {
-                        return Err(format!("another server responds at {}", address.address));
+                        return Err(format!("another server responds at {}", raft_server.address));
                     }
                 }
-                raft.update_address(id, address).await.map_err(|error| error.to_string())
+                raft.update_address(id, raft_server).await.map_err(|error| error.to_string())
             }
             Action::Promote(id) => {
                 raft.promote(&[id]).await.map_err(|error| error.to_string())?;

@@ -125,12 +125,12 @@ pub async fn set_health(
     let state = server.state();
     let deployment = find_deployment(&state, id)?;
     require_active(deployment, "set health of allocations for a")?;
-    for allocation in healthy.iter().chain(&unhealthy) {
-        let stored = state.allocation(*allocation);
+    for allocation_id in healthy.iter().chain(&unhealthy) {
+        let stored = state.allocation(*allocation_id);
         let stored =
-            stored.ok_or_else(|| EndpointError::not_found(format!("unknown alloc {:?}", allocation.to_string())))?;
+            stored.ok_or_else(|| EndpointError::not_found(format!("unknown alloc {:?}", allocation_id.to_string())))?;
         if stored.deployment_id != id {
-            let text = format!("alloc {:?} is not part of deployment {:?}", allocation.to_string(), id.to_string());
+            let text = format!("alloc {:?} is not part of deployment {:?}", allocation_id.to_string(), id.to_string());
             return Err(EndpointError::refused(text));
         }
     }

@@ -81,10 +81,13 @@ pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
     let allocations = down.flat_map(|node| state.allocations_by_node(node.id));
     let live = allocations.filter(|allocation| !allocation.client_status.is_terminal());
-    let mut keys: BTreeSet<JobKey> = live.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)).collect();
+    let mut keys: BTreeSet<JobKey> =
+        live.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)).collect();
     keys.retain(|key| {
         let mut evaluations = state.evaluations_by_job(&key.namespace, &key.id);
-        !evaluations.any(|found| found.status == EvaluationStatus::Pending && found.wait_until == Time::default())
+        !evaluations.any(|evaluation| {
+            evaluation.status == EvaluationStatus::Pending && evaluation.wait_until == Time::default()
+        })
     });
     keys.iter().map(|key| for_job_key(state, key, Trigger::NodeUpdate, new_id(seeds))).collect()
 }

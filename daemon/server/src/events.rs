@@ -45,8 +45,8 @@ fn estimated_size(event: &Event) -> usize {
         Some(Payload::Node(_)) => 8192,
         Some(Payload::Deployment(_)) => 2048,
         Some(Payload::Allocation(allocation)) => {
-            let reported = allocation.task_states.values().flat_map(|state| &state.events);
-            1024 + reported.map(|event| 32 + 160 * event.details().count()).sum::<usize>()
+            let task_events = allocation.task_states.values().flat_map(|state| &state.events);
+            1024 + task_events.map(|event| 32 + 160 * event.details().count()).sum::<usize>()
         }
         Some(Payload::Evaluation(_) | Payload::NodePool(_) | Payload::Service(_) | Payload::Variable { .. }) | None => {
             1024
@@ -116,7 +116,7 @@ pub struct Subscription {
     filter: Filter,
     next_sequence: u64,
     index: u64,
-    changed: watch::Receiver<u64>,
+    sequence_watch: watch::Receiver<u64>,
 }
 
 impl Filter {
@@ -149,9 +149,7 @@ impl Filter {
         let topic: Topic = event.topic();
         self.topic_filters
             .iter()
-            .filter(|topic_filter| {
-                topic_filter.topic.as_deref().is_none_or(|name| name == topic.as_str())
-            })
+            .filter(|topic_filter| topic_filter.topic.as_deref().is_none_or(|name| name == topic.as_str()))
             .any(|topic_filter| topic_filter.key.as_deref().is_none_or(|key| has_key(event, key)))
     }
 }
@@ -306,7 +304,7 @@ impl Events {
 
     /// Subscribes from an index. As in Nomad, 0 or an index older than the buffer starts at the oldest buffered event.
     pub fn subscribe(&self, filter: Filter, from: u64) -> Subscription {
-        let changed = self.next_sequence.subscribe();
+        let sequence_watch = self.next_sequence.subscribe();
         let buffer = self.buffer();
         let offset = buffer.batches.partition_point(|batch| batch.index < from) as u64;
         Subscription {
@@ -314,7 +312,7 @@ impl Events {
             filter,
             next_sequence: buffer.first_sequence + offset,
             index: from,
-            changed,
+            sequence_watch,
         }
     }
 }
@@ -323,17 +321,17 @@ impl Subscription {
     /// Waits for the next line of matching events: `{"Events":[…],"Index":N}`, without a newline.
     ///
     /// This method is cancel-safe.
-    pub async fn next_sequence(&mut self) -> Result<String, SubscriptionError> {
-        self.next_where(&|_| true).await
+    pub async fn next_line(&mut self) -> Result<String, SubscriptionError> {
+        self.next_line_where(&|_| true).await
     }
 
     /// [`Self::next_line`] with only the events that the subscriber may see.
-    pub async fn next_where(
+    pub async fn next_line_where(
         &mut self,
         is_visible: &(dyn Fn(&Event) -> bool + Sync),
     ) -> Result<String, SubscriptionError> {
         loop {
-            let seen = *self.changed.borrow_and_update();
+            let seen = *self.sequence_watch.borrow_and_update();
             while let Some(batch) = self.next_batch()? {
                 if let Some(line) = batch.to_line(&self.filter, is_visible) {
                     return Ok(line);
@@ -341,7 +339,7 @@ impl Subscription {
                 // Yield, so that a filter which matches few events does not block a thread.
                 tokio::task::consume_budget().await;
             }
-            if self.changed.wait_for(|next| *next != seen).await.is_err() {
+            if self.sequence_watch.wait_for(|next| *next != seen).await.is_err() {
                 return Err(SubscriptionError::Stopped);
             }
         }

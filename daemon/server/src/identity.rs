@@ -50,9 +50,9 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
     let claims = claims::for_task(server.config(), &state, allocation, &task, &name).ok_or_else(|| {
         EndpointError::not_found(format!("task {task:?} of allocation {id} has no identity {name:?}"))
     })?;
-    let (key_id, private) = signing_key::newest(server).await?;
+    let (key_id, private_key) = signing_key::newest_key(server).await?;
     let claims = claims.with_issue_time(server.now(), server.runtime().seeds.id());
-    let signed = server.runtime().pool.run(move || signing::sign(&private, &key_id, &claims)).await;
+    let signed = server.runtime().pool.run(move || signing::sign(&private_key, &key_id, &claims)).await;
     let signed = signed.map_err(|error| EndpointError::refused(error.to_string()))?;
     Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::refused(error.to_string()))?) })
 }

@@ -316,13 +316,13 @@ fn new_evaluation(server: &Server, job: &Job, trigger: Trigger, priority: i64) -
 }
 
 /// Copies the existing job's group counts and task resources, as far as the caller asked to preserve them.
-fn preserve_from_existing(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
+fn preserve_from_existing(job: &mut Job, existing: &Job, preserve_counts: bool, preserve_resources: bool) {
     for group in &mut job.task_groups {
         let Some(old) = existing.group(&group.name) else { continue };
-        if counts {
+        if preserve_counts {
             group.count = old.count;
         }
-        for task in group.tasks.iter_mut().filter(|_| resources) {
+        for task in group.tasks.iter_mut().filter(|_| preserve_resources) {
             if let Some(old) = old.task(&task.name) {
                 task.resources = old.resources.clone();
             }
@@ -356,8 +356,8 @@ fn filter_submission(
 ) -> Option<JobSubmission> {
     let submission = submission.filter(|submission| !submission.source.is_empty())?;
     let JobSubmission { format: _, source, variable_flags, variables } = &submission;
-    let flags: usize = variable_flags.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let (size, limit) = (source.len() + variables.len() + flags, server.config().job_max_source_size);
+    let flags_size: usize = variable_flags.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let (size, limit) = (source.len() + variables.len() + flags_size, server.config().job_max_source_size);
     if size > limit {
         warnings.push(format!("job source size of {size} B exceeds maximum of {limit} B and will be discarded"));
         return None;

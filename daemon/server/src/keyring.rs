@@ -203,8 +203,8 @@ fn ciphertext_counts(state: &State) -> BTreeMap<KeyId, usize> {
 #[doc(hidden)]
 pub fn secrets_for_test(server: &Server) -> Vec<Vec<u8>> {
     let state = server.state();
-    let opened = state.root_keys().filter_map(|key| unwrap_key(server.keystore(), key).ok());
-    opened
+    let private_keys = state.root_keys().filter_map(|key| unwrap_key(server.keystore(), key).ok());
+    private_keys
         .flat_map(|PrivateKey { parts: PrivateParts { signing, encryption } }| {
             // The seed of an Ed25519 key starts at byte 16 of its PKCS #8 form.
             let seed = signing.0.get(16..48).unwrap_or_default().to_vec();

@@ -19,9 +19,9 @@ pub fn list(
     server: &Server,
     state: &State,
     prefix: &str,
-    visible: impl Fn(&str) -> bool,
+    is_visible: impl Fn(&str) -> bool,
 ) -> EndpointResult<Vec<KvEntry>> {
-    let found = state.kv_by_prefix(prefix).filter(|stored| visible(&stored.key));
+    let found = state.kv_by_prefix(prefix).filter(|stored| is_visible(&stored.key));
     found.map(|stored| decrypt_entry(server, state, stored)).collect()
 }
 

@@ -129,9 +129,9 @@ impl Liveness {
 
     /// The TTL grows with the number of nodes, and jitter keeps heartbeats from arriving together.
     fn ttl(&self, config: &HeartbeatConfig, jitter: f64) -> Duration {
-        let nodes = self.deadlines.len() as f64;
-        let spread = if config.max_per_second > 0.0 { nodes / config.max_per_second } else { 0.0 };
-        let base = config.min_ttl.0.max((spread * 1e9) as i64);
+        let node_count = self.deadlines.len() as f64;
+        let rate_limited_secs = if config.max_per_second > 0.0 { node_count / config.max_per_second } else { 0.0 };
+        let base = config.min_ttl.0.max((rate_limited_secs * 1e9) as i64);
         Duration(base.saturating_add((base as f64 * jitter.clamp(0.0, 1.0)) as i64))
     }
 
@@ -209,7 +209,7 @@ mod tests {
     const A: NodeId = NodeId([1; 16]);
     const B: NodeId = NodeId([2; 16]);
 
-    fn at(seconds: i64) -> Time {
+    fn time_at(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000)
     }
 
@@ -217,12 +217,12 @@ mod tests {
     fn a_heartbeat_expires_once_after_its_ttl_and_grace() {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
-        assert_eq!(liveness.record_heartbeat(A, &config, 0.0, at(100)), Duration::from_secs(10));
-        liveness.record_heartbeat(B, &config, 0.0, at(105));
-        assert_eq!(liveness.next_deadline(), Some(at(120)));
-        assert_eq!(liveness.take_expired(at(119)), []);
-        assert_eq!(liveness.take_expired(at(120)), [A]);
-        assert_eq!(liveness.take_expired(at(121)), []);
+        assert_eq!(liveness.record_heartbeat(A, &config, 0.0, time_at(100)), Duration::from_secs(10));
+        liveness.record_heartbeat(B, &config, 0.0, time_at(105));
+        assert_eq!(liveness.next_deadline(), Some(time_at(120)));
+        assert_eq!(liveness.take_expired(time_at(119)), []);
+        assert_eq!(liveness.take_expired(time_at(120)), [A]);
+        assert_eq!(liveness.take_expired(time_at(121)), []);
         assert_eq!(liveness.active_count(), 1);
     }
 
@@ -230,10 +230,10 @@ mod tests {
     fn a_heartbeat_extends_the_deadline() {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
-        liveness.record_heartbeat(A, &config, 0.5, at(100));
-        assert_eq!(liveness.next_deadline(), Some(at(125)), "10 s TTL + 5 s jitter + 10 s grace");
-        liveness.record_heartbeat(A, &config, 0.0, at(110));
-        assert_eq!(liveness.next_deadline(), Some(at(130)));
+        liveness.record_heartbeat(A, &config, 0.5, time_at(100));
+        assert_eq!(liveness.next_deadline(), Some(time_at(125)), "10 s TTL + 5 s jitter + 10 s grace");
+        liveness.record_heartbeat(A, &config, 0.0, time_at(110));
+        assert_eq!(liveness.next_deadline(), Some(time_at(130)));
         liveness.forget(A);
         assert_eq!((liveness.next_deadline(), liveness.active_count()), (None, 0));
     }
@@ -242,30 +242,33 @@ mod tests {
     fn the_time_since_reconnecting_restarts_after_each_loss() {
         let mut liveness = Liveness::default();
         assert_eq!(
-            [10, 15].map(|now| liveness.time_since_reconnect(A, at(now))),
+            [10, 15].map(|now| liveness.time_since_reconnect(A, time_at(now))),
             [Duration(0), Duration::from_secs(5)]
         );
         liveness.forget(A);
-        assert_eq!(liveness.time_since_reconnect(A, at(20)), Duration(0));
-        liveness.extend_deadline(A, Duration(0), at(30));
-        assert_eq!((liveness.take_expired(at(30)), liveness.time_since_reconnect(A, at(40))), (vec![A], Duration(0)));
+        assert_eq!(liveness.time_since_reconnect(A, time_at(20)), Duration(0));
+        liveness.extend_deadline(A, Duration(0), time_at(30));
+        assert_eq!(
+            (liveness.take_expired(time_at(30)), liveness.time_since_reconnect(A, time_at(40))),
+            (vec![A], Duration(0))
+        );
     }
 
     #[test]
     fn a_stalled_server_expires_no_heartbeats() {
         let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
-        liveness.record_heartbeat(A, &config, 0.0, at(100));
+        liveness.record_heartbeat(A, &config, 0.0, time_at(100));
         liveness.postpone_deadlines(Duration::from_secs(3600));
-        assert_eq!(liveness.take_expired(at(3719)), []);
-        assert_eq!(liveness.take_expired(at(3720)), [A]);
+        assert_eq!(liveness.take_expired(time_at(3719)), []);
+        assert_eq!(liveness.take_expired(time_at(3720)), [A]);
     }
 
     #[test]
     fn the_hold_down_of_a_flapping_node_doubles_with_each_failure() {
         let down = |seconds| NodeEvent {
             message: HEARTBEAT_MISSED.to_owned(),
-            timestamp: at(seconds),
+            timestamp: time_at(seconds),
             ..NodeEvent::default()
         };
         let node_with = |down_times: &[i64]| Node {
@@ -274,7 +277,7 @@ mod tests {
         };
         let check = |down_times: &[i64], now: i64, remaining: Option<i64>| {
             assert_eq!(
-                flap_hold_down(&node_with(down_times), at(now)),
+                flap_hold_down(&node_with(down_times), time_at(now)),
                 remaining.map(Duration::from_secs),
                 "{down_times:?} at {now}"
             );
@@ -295,16 +298,21 @@ mod tests {
     fn an_announced_shutdown_extends_the_grace_period() {
         let config = HeartbeatConfig::default();
         let shutdown =
-            NodeEvent { message: AGENT_STOPPING_EVENT.to_owned(), timestamp: at(100), ..NodeEvent::default() };
+            NodeEvent { message: AGENT_STOPPING_EVENT.to_owned(), timestamp: time_at(100), ..NodeEvent::default() };
         let node = Node { events: vec![shutdown.into()], ..Node::default() };
-        assert!(has_announced_shutdown(&node, &config, at(119)) && !has_announced_shutdown(&node, &config, at(120)));
-        assert_eq!(grace_period(&node, &config, at(105)), Duration::from_secs(15));
-        assert_eq!(grace_period(&node, &config, at(500)), config.grace);
-        assert_eq!(grace_period(&Node::default(), &config, at(500)), config.grace);
+        assert!(
+            has_announced_shutdown(&node, &config, time_at(119))
+                && !has_announced_shutdown(&node, &config, time_at(120))
+        );
+        assert_eq!(grace_period(&node, &config, time_at(105)), Duration::from_secs(15));
+        assert_eq!(grace_period(&node, &config, time_at(500)), config.grace);
+        assert_eq!(grace_period(&Node::default(), &config, time_at(500)), config.grace);
         // The next leader's clock is slightly behind, or was stepped back a long way.
-        assert!(has_announced_shutdown(&node, &config, at(97)) && !has_announced_shutdown(&node, &config, at(40)));
-        assert_eq!(grace_period(&node, &config, at(97)), Duration::from_secs(20));
-        assert_eq!(grace_period(&node, &config, at(40)), config.grace);
+        assert!(
+            has_announced_shutdown(&node, &config, time_at(97)) && !has_announced_shutdown(&node, &config, time_at(40))
+        );
+        assert_eq!(grace_period(&node, &config, time_at(97)), Duration::from_secs(20));
+        assert_eq!(grace_period(&node, &config, time_at(40)), config.grace);
     }
 
     #[test]
@@ -315,8 +323,8 @@ mod tests {
             let mut id = [0; 16];
             id[..2].copy_from_slice(&number.to_be_bytes());
             id[15] = 1;
-            liveness.record_heartbeat(NodeId(id), &config, 0.0, at(0));
+            liveness.record_heartbeat(NodeId(id), &config, 0.0, time_at(0));
         }
-        assert_eq!(liveness.record_heartbeat(NodeId([7; 16]), &config, 0.0, at(0)), Duration::from_secs(20));
+        assert_eq!(liveness.record_heartbeat(NodeId([7; 16]), &config, 0.0, time_at(0)), Duration::from_secs(20));
     }
 }

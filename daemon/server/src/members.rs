@@ -30,9 +30,9 @@ pub struct KeyringResponse {
     /// Error messages by server.
     pub messages: BTreeMap<String, String>,
     /// The number of servers that have each key, by the key in base64.
-    pub list_keys: BTreeMap<String, usize>,
+    pub keys: BTreeMap<String, usize>,
     /// The number of servers that encrypt with each key.
-    pub primary: BTreeMap<String, usize>,
+    pub primary_keys: BTreeMap<String, usize>,
     /// The number of servers.
     pub server_count: usize,
 }
@@ -95,7 +95,7 @@ pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: b
 
 /// Lists the gossip keys of all servers.
 pub async fn list_keys(server: &Server, _caller: &Caller) -> EndpointResult<KeyringResponse> {
-    keys_from_report(gossip(server)?.keyring_list().await)
+    response_from_report(gossip(server)?.keyring_list().await)
 }
 
 /// Changes the gossip keyring on every server.
@@ -112,25 +112,25 @@ pub async fn change_keys(
         KeyringChange::Use => gossip.keyring_use(key).await,
         KeyringChange::Remove => gossip.keyring_remove(key).await,
     };
-    let keys = keys_from_report(report)?;
-    match keys.messages.iter().next() {
+    let response = response_from_report(report)?;
+    match response.messages.iter().next() {
         Some((name, reason)) => Err(EndpointError::refused(format!(
             "{} of {} servers failed; {name}: {reason}",
-            keys.messages.len(),
-            keys.server_count
+            response.messages.len(),
+            response.server_count
         ))),
-        None => Ok(keys),
+        None => Ok(response),
     }
 }
 
-fn keys_from_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<KeyringResponse> {
+fn response_from_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<KeyringResponse> {
     let report = report.map_err(|error| EndpointError::refused(error.to_string()))?;
     let encode =
         |keys: BTreeMap<GossipKey, usize>| keys.into_iter().map(|(key, count)| (key.to_base64(), count)).collect();
     Ok(KeyringResponse {
         messages: report.errors.into_iter().map(|(name, text)| (name.to_string(), text)).collect(),
-        list_keys: encode(report.keys),
-        primary: encode(report.primary),
+        keys: encode(report.keys),
+        primary_keys: encode(report.primary),
         server_count: report.nodes,
     })
 }

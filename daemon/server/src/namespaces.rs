@@ -96,8 +96,8 @@ fn validate(namespace: &Namespace) -> Vec<String> {
         problems.push(format!("description longer than {MAX_DESCRIPTION_BYTES}"));
     }
     if let Some(pools) = node_pool_configuration {
-        let named = [&pools.default].into_iter().filter(|name| !name.is_empty());
-        for pool in named.filter(|name| !crate::node_pools::is_valid_name(name)) {
+        let default_pool = [&pools.default].into_iter().filter(|name| !name.is_empty());
+        for pool in default_pool.filter(|name| !crate::node_pools::is_valid_name(name)) {
             problems.push(format!("invalid node pool configuration: invalid default node pool name {pool:?}"));
         }
         if pools.allowed.is_some() && !pools.denied.is_empty() {
@@ -151,8 +151,8 @@ mod tests {
             (pools("gpu", None, &["g*"]), "\"gpu\" is denied"),
             (pools("bad pool", None, &[]), "\"bad pool\""),
         ] {
-            let found = validate(&invalid);
-            assert!(found.len() == 1 && found[0].contains(expected), "{found:?} / {expected}");
+            let problems = validate(&invalid);
+            assert!(problems.len() == 1 && problems[0].contains(expected), "{problems:?} / {expected}");
         }
     }
 }

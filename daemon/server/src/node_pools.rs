@@ -148,8 +148,8 @@ mod tests {
             (NodePool { description: "d".repeat(257), ..valid.clone() }, "longer than 256"),
             (scheduler("random"), "\"random\""),
         ] {
-            let found = validate(&invalid);
-            assert!(found.len() == 1 && found[0].contains(expected), "{found:?} / {expected}");
+            let problems = validate(&invalid);
+            assert!(problems.len() == 1 && problems[0].contains(expected), "{problems:?} / {expected}");
         }
         assert!(
             check_node_may_register("all").is_err()

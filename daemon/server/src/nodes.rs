@@ -46,7 +46,7 @@ pub async fn set_eligibility(
         .parse()
         .map_err(|_| EndpointError::bad_request(format!("invalid scheduling eligibility {eligibility:?}")))?;
     let state = server.state();
-    let node = find(&state, id)?;
+    let node = find_node(&state, id)?;
     if requested == Eligibility::Eligible && node.drain {
         return Err(EndpointError::refused(
             "can not set node's scheduling eligibility to eligible while it is draining",
@@ -71,7 +71,7 @@ pub async fn set_eligibility(
 /// Evaluates every job that a node affects.
 pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
-    let node = find(&state, id)?;
+    let node = find_node(&state, id)?;
     let evaluations = evaluation::for_node(&state, node, &server.runtime().seeds);
     let eval_ids = evaluation_ids(&evaluations);
     let node_modify_index = node.modify_index;
@@ -108,7 +108,7 @@ pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointRes
     let build_command = |evaluations| Command::NodeDeregister(NodeDeregister { ids: vec![id], evaluations });
     let (index, eval_ids) = commit_node_change(server, Some(&**node), build_command).await?;
     server.liveness().forget(id);
-    log::removed(node, "purged");
+    log::log_removal(node, "purged");
     let eval_create_index = if eval_ids.is_empty() { 0 } else { index };
     Ok((index, NodePurgeResponse { eval_create_index, eval_ids, node_modify_index: index }))
 }
@@ -141,7 +141,7 @@ pub(crate) fn new_event(server: &Server, subsystem: &str, message: &str) -> Node
     NodeEvent { message: message.into(), subsystem: subsystem.into(), timestamp: server.now(), ..NodeEvent::default() }
 }
 
-fn find(state: &nomadd_state::State, id: NodeId) -> EndpointResult<&Arc<Node>> {
+fn find_node(state: &nomadd_state::State, id: NodeId) -> EndpointResult<&Arc<Node>> {
     state.node(id).ok_or_else(|| EndpointError::not_found("node not found"))
 }
 

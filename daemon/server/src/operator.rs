@@ -47,12 +47,15 @@ pub async fn set_scheduler_configuration(
     .await
 }
 
-async fn apply_scheduler_configuration(server: Server, set: SchedulerConfigurationSet) -> EndpointResult<(u64, bool)> {
-    let paused = if set.config.pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
-    let committed = server.raft().propose(Command::SchedulerConfigurationSet(set)).await?;
+async fn apply_scheduler_configuration(
+    server: Server,
+    command: SchedulerConfigurationSet,
+) -> EndpointResult<(u64, bool)> {
+    let broker_state = if command.config.pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
+    let committed = server.raft().propose(Command::SchedulerConfigurationSet(command)).await?;
     match committed.response.refused() {
         None => {
-            server.queue().set_broker_state(paused);
+            server.queue().set_broker_state(broker_state);
             // Blocked evaluations may now be able to preempt.
             leader::unblock_all(&server, &server.state());
             Ok((committed.index, true))
@@ -136,8 +139,8 @@ pub async fn set_autopilot(
     config: AutopilotConfiguration,
     check_index: Option<u64>,
 ) -> EndpointResult<(u64, bool)> {
-    let set = AutopilotConfigurationSet { config, check_index };
-    let committed = server.raft().propose(Command::AutopilotConfigurationSet(set)).await?;
+    let command = AutopilotConfigurationSet { config, check_index };
+    let committed = server.raft().propose(Command::AutopilotConfigurationSet(command)).await?;
     match committed.response.refused() {
         None => Ok((committed.index, true)),
         Some(Refused::IndexMismatch { .. }) => Ok((committed.index, false)),
@@ -188,7 +191,8 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
             .collect());
     };
     let (settings, healthy_since) = (server.autopilot_settings(), cluster.healthy_since());
-    let statuses = cluster.server_statuses(); let rows = statuses.iter().filter_map(|(id, status)| {
+    let statuses = cluster.server_statuses();
+    let rows = statuses.iter().filter_map(|(id, status)| {
         let raft_member = status.raft_member.as_ref()?;
         Some(ServerHealth {
             id: id.to_string(),

@@ -48,7 +48,7 @@ pub struct Peer {
 /// What a server tracks about its peers.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    dial: Option<Arc<dyn Dial>>,
+    dialer: Option<Arc<dyn Dial>>,
     /// No other server is in the raft configuration, as far as the leader knows.
     is_single_server: AtomicBool,
     pending_reads: Mutex<PendingReads>,
@@ -68,9 +68,9 @@ struct PendingReads {
 }
 
 impl Peers {
-    pub(crate) fn new(dial: Option<Arc<dyn Dial>>) -> Self {
+    pub(crate) fn new(dialer: Option<Arc<dyn Dial>>) -> Self {
         Self {
-            dial,
+            dialer,
             is_single_server: AtomicBool::new(true),
             pending_reads: Mutex::default(),
             bootstrap_promise: Mutex::default(),
@@ -121,18 +121,18 @@ impl Server {
 
     /// Whether this server can open connections to other hosts; false for one that runs without a network.
     pub(crate) fn can_dial_peers(&self) -> bool {
-        self.peers().dial.is_some()
+        self.peers().dialer.is_some()
     }
 
     /// A connection with the server at `HOST:PORT`.
     pub fn dial(&self, address: &str) -> Result<Arc<dyn Connection>, RpcError> {
-        self.peers().dial.as_ref().map(|dial| dial.dial(address)).ok_or(RpcError::Unreachable)
+        self.peers().dialer.as_ref().map(|dialer| dialer.dial(address)).ok_or(RpcError::Unreachable)
     }
 
     /// Opens a TCP connection to `HOST:PORT`, and reports whether the host accepts it, refuses it or does not respond.
     pub(crate) async fn probe(&self, address: &str) -> Reachability {
-        match &self.peers().dial {
-            Some(dial) if is_probe_meaningful(address, &self.config().rpc_address) => dial.probe(address).await,
+        match &self.peers().dialer {
+            Some(dialer) if is_probe_meaningful(address, &self.config().rpc_address) => dialer.probe(address).await,
             _ => Reachability::Unknown,
         }
     }

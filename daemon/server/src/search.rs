@@ -116,16 +116,19 @@ fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>
         }
         _ if !is_uuid_prefix(prefix) => (Vec::new(), false),
         "allocs" => {
-            let found = state.allocations_by_prefix(prefix).filter(|alloc| is_in_scope(&alloc.namespace)); take_limited(found.map(|alloc| alloc.id.to_string()))
+            let found = state.allocations_by_prefix(prefix).filter(|alloc| is_in_scope(&alloc.namespace));
+            take_limited(found.map(|alloc| alloc.id.to_string()))
         }
         "nodes" => {
             take_limited(state.nodes_by_prefix(prefix).filter(|_| is_in_scope("")).map(|node| node.id.to_string()))
         }
         "evals" => {
-            let found = state.evaluations_by_prefix(prefix).filter(|eval| is_in_scope(&eval.namespace)); take_limited(found.map(|eval| eval.id.to_string()))
+            let found = state.evaluations_by_prefix(prefix).filter(|eval| is_in_scope(&eval.namespace));
+            take_limited(found.map(|eval| eval.id.to_string()))
         }
         "deployment" => {
-            let found = state.deployments_by_prefix(prefix).filter(|deployment| is_in_scope(&deployment.namespace)); take_limited(found.map(|deployment| deployment.id.to_string()))
+            let found = state.deployments_by_prefix(prefix).filter(|deployment| is_in_scope(&deployment.namespace));
+            take_limited(found.map(|deployment| deployment.id.to_string()))
         }
         "scaling_policy" => {
             let groups = state.jobs().filter(|job| is_in_scope(&job.namespace)).flat_map(|job| &job.task_groups);

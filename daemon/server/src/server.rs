@@ -20,21 +20,21 @@ use crate::config::Config;
 use crate::error::{EndpointError, EndpointResult};
 use crate::events::{self, Events};
 use crate::jobs::DispatchWriter;
-use crate::keyring::signing_key::KeyRequest;
+use crate::keyring::signing_key::SigningKeyDemand;
 use crate::keyring::{self, Keystore, KeystoreError};
 use crate::leader;
 use crate::liveness::{Liveness, OutageTracker};
 use crate::nodes::event_batch::NodeEventBatch;
 use crate::nodes::inbox::{self, Inboxes};
 use crate::nodes::keepalive;
-use crate::nodes::updates::ClientUpdates;
+use crate::nodes::updates::ClientUpdateWriter;
 use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::streams::Streams;
 use crate::variables::locks::Renewals;
 use crate::volumes::Coordinator;
 use crate::worker::pool::WorkerConfig;
-use crate::worker::{self, EvaluationWrites};
+use crate::worker::{self, EvaluationWriter};
 
 /// The number of writes of each kind that may be queued.
 const BATCH_QUEUE_CAPACITY: usize = 4096;
@@ -63,8 +63,8 @@ struct ServerInner {
     queue: Queue,
     workers: watch::Sender<WorkerConfig>,
     plans: BatchQueue<PlanWriter>,
-    evaluations: BatchQueue<EvaluationWrites>,
-    client_updates: BatchQueue<ClientUpdates>,
+    evaluations: BatchQueue<EvaluationWriter>,
+    client_updates: BatchQueue<ClientUpdateWriter>,
     node_events: BatchQueue<NodeEventBatch>,
     dispatches: BatchQueue<DispatchWriter>,
     liveness: Mutex<Liveness>,
@@ -72,7 +72,7 @@ struct ServerInner {
     /// Wakes the heartbeat loop.
     liveness_wake: Notify,
     keystore: Keystore,
-    signing_key_demand: KeyRequest,
+    signing_key_demand: SigningKeyDemand,
     acl: AclState,
     events: Events,
     peers: Peers,
@@ -95,9 +95,9 @@ impl Server {
         let keystore = Keystore::open(&config.directory, config.id.clone())?;
         let plan_writer = PlanWriter { raft: raft.clone(), seeds: runtime.seeds.clone() };
         let (plans, write_plans) = BatchQueue::new(plan_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let (evaluations, write_evaluations) = BatchQueue::new(EvaluationWrites, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let updates = ClientUpdates { raft: raft.clone(), runtime: runtime.clone() };
-        let (client_updates, write_updates) = BatchQueue::new(updates, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (evaluations, write_evaluations) = BatchQueue::new(EvaluationWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let update_writer = ClientUpdateWriter { raft: raft.clone(), runtime: runtime.clone() };
+        let (client_updates, write_updates) = BatchQueue::new(update_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
         let (node_events, write_node_events) = BatchQueue::new(NodeEventBatch, raft.clone(), BATCH_QUEUE_CAPACITY);
         let (dispatches, write_dispatches) = BatchQueue::new(DispatchWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let server = Self(Arc::new(ServerInner {
@@ -112,7 +112,7 @@ impl Server {
             outage_tracker: Mutex::default(),
             liveness_wake: Notify::new(),
             keystore,
-            signing_key_demand: KeyRequest::default(),
+            signing_key_demand: SigningKeyDemand::default(),
             acl: AclState::default(),
             peers: Peers::new(config.dialer.clone()),
             events: Events::default(),
@@ -284,10 +284,10 @@ impl Server {
     pub(crate) fn plans(&self) -> &BatchQueue<PlanWriter> {
         &self.0.plans
     }
-    pub(crate) fn evaluations(&self) -> &BatchQueue<EvaluationWrites> {
+    pub(crate) fn evaluations(&self) -> &BatchQueue<EvaluationWriter> {
         &self.0.evaluations
     }
-    pub(crate) fn client_updates(&self) -> &BatchQueue<ClientUpdates> {
+    pub(crate) fn client_updates(&self) -> &BatchQueue<ClientUpdateWriter> {
         &self.0.client_updates
     }
     pub(crate) fn node_events(&self) -> &BatchQueue<NodeEventBatch> {
@@ -305,7 +305,7 @@ impl Server {
     pub(crate) fn acl(&self) -> &AclState {
         &self.0.acl
     }
-    pub(crate) fn signing_key_demand(&self) -> &KeyRequest {
+    pub(crate) fn signing_key_demand(&self) -> &SigningKeyDemand {
         &self.0.signing_key_demand
     }
     pub(crate) fn keystore(&self) -> &Keystore {

@@ -165,16 +165,19 @@ impl Streams {
             (idle_time.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
                 .then_some((unresponsive, &mut open.last_reported))
         });
-        let ended = ended_streams.iter_mut().filter_map(|(node, stream)| { let may_reopen = stream.end == LinkEnd::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
+        let ended = ended_streams.iter_mut().filter_map(|(node, stream)| {
+            let may_reopen = stream.end == LinkEnd::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
             let unresponsive = UnresponsiveNode {
                 node: *node,
-                idle_time: now.duration_since(stream.last_message_at), end: Some(stream.end),
+                idle_time: now.duration_since(stream.last_message_at),
+                end: Some(stream.end),
             };
             (!may_reopen && is_report_due(stream.last_reported)).then_some((unresponsive, &mut stream.last_reported))
         });
         let mut due: Vec<_> = open.chain(ended).collect();
         // Unreported nodes come first, then those reported longest ago, so that none is starved.
-        due.sort_by_key(|(_, last_reported)| **last_reported); due.truncate(limit);
+        due.sort_by_key(|(_, last_reported)| **last_reported);
+        due.truncate(limit);
         let mark_reported = |(unresponsive, last_reported): (UnresponsiveNode, &mut Option<Instant>)| {
             *last_reported = Some(now);
             unresponsive

@@ -50,11 +50,11 @@ pub async fn put(
     variable: Variable,
     cas: Option<u64>,
 ) -> EndpointResult<WriteOutcome> {
-    validate::location(&server.state(), &variable)?;
+    validate::check_location(&server.state(), &variable)?;
     if variable.items.is_empty() {
         return Err(EndpointError::bad_request("empty variables are invalid"));
     }
-    validate::items(&variable.items)?;
+    validate::check_items(&variable.items)?;
     let items = keyring::encrypt(server, owner(&variable), &variable.items).await?;
     let (namespace, path) = (variable.namespace.clone(), variable.path.clone());
     let set = VariableSet { namespace, path, items, check_index: cas, lock_id: lock_id(&variable) };

@@ -43,12 +43,12 @@ impl Subscription {
         let is_limited = server.config().acl.enabled && is_encrypted(&key);
         match &key {
             DataKey::Workload { allocation, .. }
-                if state.allocation(*allocation).is_some_and(|found| found.node_id != node) =>
+                if state.allocation(*allocation).is_some_and(|stored| stored.node_id != node) =>
             {
                 Err(denied(format!("does not run allocation {allocation}")))
             }
             DataKey::Variable { path: name, .. } | DataKey::Kv { key: name }
-                if is_limited && !may_read(&resolve::rules_of_node(&server, &state, node), &key) =>
+                if is_limited && !may_read(&resolve::rules_for_node(&server, &state, node), &key) =>
             {
                 Err(denied(format!("runs no task that may read {name:?}")))
             }
@@ -93,12 +93,12 @@ impl Subscription {
         if last_rules.is_some() && !is_filtered {
             return Ok(None);
         }
-        let rules = self.node.map(|node| resolve::rules_of_node(&self.server, &state, node)).unwrap_or_default();
+        let rules = self.node.map(|node| resolve::rules_for_node(&self.server, &state, node)).unwrap_or_default();
         let is_same = |last: &Vec<Arc<Acl>>| last.iter().map(Arc::as_ptr).eq(rules.iter().map(Arc::as_ptr));
         if last_rules.is_some_and(is_same) || (self.node.is_some() && !may_read(&rules, &self.key)) {
             return Ok(None);
         }
-        let value = DataValue { index: 0, ..self.last_read(&state, &rules)? };
+        let value = DataValue { index: 0, ..self.read_value(&state, &rules)? };
         self.last_read = Some((index, rules));
         let hash = rmp_serde::to_vec(&value).ok().map(|bytes| digest(&SHA256, &bytes).as_ref().to_vec());
         if hash.is_some() && hash == self.last_sent_hash {
@@ -109,7 +109,7 @@ impl Subscription {
     }
 
     /// Locks are left out, because the ID of a lock is its holder's credential.
-    fn last_read(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<DataValue> {
+    fn read_value(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<DataValue> {
         let server = &self.server;
         let allows = |check: &dyn Fn(&Acl) -> bool| self.node.is_none() || rules.iter().any(|acl| check(acl));
         let mut value = DataValue::default();

@@ -3,7 +3,7 @@
 //!
 //! Workers run on the leader and on followers. After a partial commit, the plan is recomputed from the newer state, a
 //! limited number of times. The scheduler runs on the compute pool. On the leader, outcomes are committed and
-//! acknowledged in the background (`EvaluationWrites`), so the worker can dequeue the next evaluation at once.
+//! acknowledged in the background (`EvaluationWriter`), so the worker can dequeue the next evaluation at once.
 
 pub(crate) mod pool;
 
@@ -39,9 +39,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Writes evaluations.
-pub(crate) struct EvaluationWrites;
+pub(crate) struct EvaluationWriter;
 
-impl BatchWriter for EvaluationWrites {
+impl BatchWriter for EvaluationWriter {
     type Item = Vec<Evaluation>;
     type Output = u64;
     type Metadata = usize;
@@ -94,7 +94,7 @@ async fn run_leader_worker(server: Server, slot: usize) {
         };
         metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(started.elapsed().as_secs_f64() * 1e3);
         let id = delivery.evaluation.id;
-        let written = match process(&server, &PlanTarget::Local, &mut scheduler, &delivery).await {
+        let written = match process_evaluation(&server, &PlanTarget::Local, &mut scheduler, &delivery).await {
             Ok(evaluations) if evaluations.is_empty() || reblock_if_unchanged(&server, &evaluations) => {
                 let _ = server.queue().acknowledge(id, delivery.token);
                 continue;
@@ -175,8 +175,8 @@ async fn process_for_leader(
         PlanTarget::Leader { connection: Arc::clone(&leader), token, clock_offset: clock_offset(now, server.now()) };
     // The broker's own token stays on the leader. This worker uses the wire token in `target`.
     let delivery = Delivery { evaluation: Arc::new(evaluation), token: crate::broker::Token(0) };
-    let done_request = EvaluationAckRequest { id, token };
-    let written = match process(server, &target, scheduler, &delivery).await {
+    let ack_request = EvaluationAckRequest { id, token };
+    let written = match process_evaluation(server, &target, scheduler, &delivery).await {
         Ok(evaluations) if evaluations.is_empty() => Ok(()),
         Ok(evaluations) => {
             let request = EvaluationsWriteRequest { evaluations, id, token };
@@ -186,7 +186,7 @@ async fn process_for_leader(
         Err(error) => Err(RpcError::Refused(error.message)),
     };
     let method = if written.is_ok() { Method::EvaluationAck } else { Method::EvaluationNack };
-    let reported = with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done_request)).await;
+    let reported = with_timeout(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &ack_request)).await;
     written.and(reported.map(|_| ()))
 }
 
@@ -254,7 +254,7 @@ fn placement_failures(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i
 }
 
 /// Processes one evaluation. Returns the evaluations to commit, or none if it was already terminal.
-async fn process(
+async fn process_evaluation(
     server: &Server,
     target: &PlanTarget,
     scheduler: &mut Scheduler,
@@ -267,8 +267,8 @@ async fn process(
         let started = std::time::Instant::now();
         // Hold no state snapshot during the commit: it would keep replaced objects in memory, and this worker would
         // have to free them.
-        let found = server.raft().wait_for_index(min_index).await.evaluation(evaluation.id).cloned();
-        if found.is_none_or(|found| found.status.is_terminal()) {
+        let stored = server.raft().wait_for_index(min_index).await.evaluation(evaluation.id).cloned();
+        if stored.is_none_or(|stored| stored.status.is_terminal()) {
             return Ok(Vec::new());
         }
         metrics::histogram!("nomad.nomad.worker.wait_for_index").record(started.elapsed().as_secs_f64() * 1e3);
@@ -306,7 +306,8 @@ async fn process(
             return Ok(updates);
         }
         metrics::counter!("nomad.nomad.plan.node_rejected").increment(result.rejected_nodes.len() as u64);
-        failed_attempts = if placed > 0 { 0 } else { failed_attempts + 1 }; if failed_attempts >= max_attempts {
+        failed_attempts = if placed > 0 { 0 } else { failed_attempts + 1 };
+        if failed_attempts >= max_attempts {
             let context = scheduler_context(server, target);
             let Outcome { evaluation: failed, mut created, .. } =
                 nomadd_scheduler::max_attempts_outcome(&updated, max_attempts, &context);
@@ -365,9 +366,9 @@ async fn schedule(
 /// Sets `allocation_time` in every metric to the run's duration divided by its allocations. The scheduler itself has no
 /// clock.
 fn set_allocation_time(outcome: &mut Outcome, elapsed: Duration) {
-    let failed = outcome.evaluation.failed_tg_allocs.len();
+    let failed_count = outcome.evaluation.failed_tg_allocs.len();
     let batches = outcome.plan.as_ref().map_or(&[][..], |plan| &plan.placements);
-    let count = failed + batches.iter().map(|batch| batch.placements.len()).sum::<usize>();
+    let count = failed_count + batches.iter().map(|batch| batch.placements.len()).sum::<usize>();
     let per_allocation = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
     let per_allocation = Span(i64::try_from(per_allocation.as_nanos()).unwrap_or(i64::MAX));
     let set_time = |metric: &mut Arc<AllocationMetric>| Arc::make_mut(metric).allocation_time = per_allocation;

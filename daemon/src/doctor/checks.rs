@@ -200,10 +200,11 @@ fn check_seccomp(facts: &Facts) -> Finding {
 }
 
 fn check_systemd(facts: &Facts) -> Finding {
-    if facts.init == "systemd" {
+    if facts.init_process == "systemd" {
         return Finding::passed("systemd", "it is the init system: tasks run as units");
     }
-    let message = format!("process 1 is {:?}: the agent supervises tasks directly, in its own cgroups", facts.init);
+    let message =
+        format!("process 1 is {:?}: the agent supervises tasks directly, in its own cgroups", facts.init_process);
     Finding { check: "systemd", verdict: Severity::Passed, message, repair: None }
 }
 
@@ -384,14 +385,14 @@ fn check_disk(directory: &str, disk: &Disk) -> Vec<Finding> {
     findings
 }
 
-fn check_port(port: &Port, root: bool) -> Finding {
+fn check_port(port: &Port, is_root: bool) -> Finding {
     let Port { name, address, owner } = port;
     match owner {
         None => Finding::passed("ports", format!("{name} {address} is free")),
         Some(PortOwner { is_agent: Some(true), description }) => {
             Finding::passed("ports", format!("{name} {address}: the agent, {description}"))
         }
-        Some(PortOwner { is_agent: None, .. }) if !root => needs_root(
+        Some(PortOwner { is_agent: None, .. }) if !is_root => needs_root(
             "ports",
             &format!("{name} {address} is in use by the agent or another process; only root can see which"),
         ),

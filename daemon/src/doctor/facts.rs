@@ -21,7 +21,7 @@ pub struct Facts {
     /// The cgroup setup.
     pub cgroups: Cgroups,
     /// The name of process 1.
-    pub init: String,
+    pub init_process: String,
     /// Whether the system bus responds; `None` if the host is not expected to have one.
     pub system_bus: Option<Result<(), String>>,
     /// The CNI plugins that are missing.

@@ -23,7 +23,7 @@ const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\
 pub fn collect_facts(files: &[PathBuf]) -> Facts {
     let (config, configuration) = load_config(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
-    let dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
+    let plugin_dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
     let mut facts = Facts {
         family: host::distro_family(),
         is_root: rustix::process::geteuid().is_root(),
@@ -32,10 +32,10 @@ pub fn collect_facts(files: &[PathBuf]) -> Facts {
         has_seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
         has_bridge: nomadd_network::fingerprint::supports_bridges(),
         cgroups: host::cgroups(),
-        init: host::init_process_name(),
+        init_process: host::init_process_name(),
         system_bus: host::probe_system_bus(),
-        missing_plugins: host::missing_plugins(&dirs),
-        plugin_dirs: dirs,
+        missing_plugins: host::missing_plugins(&plugin_dirs),
+        plugin_dirs,
         iptables: host::iptables_version(),
         missing_modules: netfilter::missing_modules(),
         firewalld: network

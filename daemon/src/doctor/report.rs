@@ -47,9 +47,9 @@ fn label_and_colour(verdict: Severity) -> (&'static str, &'static str) {
 fn render_text(findings: &[Finding], colour: Colour) -> String {
     let mut text = String::new();
     for Finding { check, verdict, message, repair } in findings {
-        let (verdict_label, code) = label_and_colour(*verdict);
+        let (verdict_label, colour_code) = label_and_colour(*verdict);
         let padded = format!("{verdict_label:<8}");
-        let label = if colour == Colour::On { format!("\u{1b}[{code}m{padded}\u{1b}[0m") } else { padded };
+        let label = if colour == Colour::On { format!("\u{1b}[{colour_code}m{padded}\u{1b}[0m") } else { padded };
         text.push_str(&format!("{label} {check:<14} {message}\n"));
         if let Some(repair) = repair {
             text.push_str(&format!("{:<8} {:<14} repair: {repair}\n", "", ""));

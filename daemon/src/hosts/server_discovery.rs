@@ -64,15 +64,11 @@ async fn query_members(membership: &Membership, region: &str, rpc_addresses: &BT
     addresses.retain(|address| !rpc_addresses.contains(address));
     addresses.extend(saved.peers.iter().map(ToString::to_string));
     let responses = join_all(addresses.iter().take(MAX_MEMBERS_PER_QUERY).map(|address| locate(address))).await;
-    let introductions: Vec<_> =
-        responses.into_iter().flatten().filter(|introduction| !introduction.is_empty()).collect();
-    let any_advertised = !introductions.is_empty();
+    let non_empty_responses: Vec<_> = responses.into_iter().flatten().filter(|response| !response.is_empty()).collect();
+    let any_advertised = !non_empty_responses.is_empty();
     let verify_keys = saved.credentials.map(|credentials| credentials.verify_keys).unwrap_or_default();
     (
-        introductions
-            .into_iter()
-            .flat_map(|introduction| introduction.trusted_addresses(region, &verify_keys))
-            .collect(),
+        non_empty_responses.into_iter().flat_map(|response| response.trusted_addresses(region, &verify_keys)).collect(),
         any_advertised,
     )
 }

@@ -100,15 +100,15 @@ impl Subscriber {
         };
         let mut attempts: FuturesUnordered<_> =
             probe.attempts_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
-        let mut sighting = None;
+        let mut result = None;
         while let Some(reachability) = attempts.next().await {
             match reachability {
                 Reachability::Responsive => return Some(ProbeResult::Accepted),
                 Reachability::PortClosed => return Some(ProbeResult::Refused),
-                Reachability::Unresponsive => sighting = Some(ProbeResult::NoResponse),
+                Reachability::Unresponsive => result = Some(ProbeResult::NoResponse),
                 Reachability::Unknown => {}
             }
         }
-        sighting
+        result
     }
 }

@@ -90,10 +90,11 @@ fn plan(
     state: &State,
     random: &mut Random,
     nodes: &[NodeId],
-    number: usize,
+    job_number: usize,
     first_index: usize,
 ) -> (Plan, Vec<AllocationId>) {
-    let job_id = job_name(number); let current = state.job("default", &job_id);
+    let job_id = job_name(job_number);
+    let current = state.job("default", &job_id);
     let mut ids = Vec::with_capacity(BATCH);
     let prefix = random.next().to_le_bytes();
     let placements = (0..BATCH)
@@ -182,10 +183,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     while placed < total {
         let (plan, ids) = plan(&state, &mut random, &nodes, placed / BATCH % JOBS, placed);
         let command = Command::PlanResults(PlanResults { plans: vec![plan], evaluations: Vec::new() });
-        let (start, cpu) = (Instant::now(), cpu_seconds());
+        let (start, cpu_start) = (Instant::now(), cpu_seconds());
         let applied = state.apply(index, Time(2), command);
         let elapsed = start.elapsed().as_secs_f64();
-        cpu_time += cpu_seconds() - cpu;
+        cpu_time += cpu_seconds() - cpu_start;
         assert!(matches!(&applied.response, Response::Plans(results) if results[0].placed == BATCH as u64));
         plan_seconds += elapsed;
         slowest = slowest.max(elapsed);
@@ -239,12 +240,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     assert!(restored == state, "the snapshot round-trips");
     drop((restored, bytes));
     let start = Instant::now();
-    let mut clones = 0usize;
+    let mut cloned_node_count = 0usize;
     for _ in 0..100_000 {
-        clones += std::hint::black_box(state.clone()).node_count();
+        cloned_node_count += std::hint::black_box(state.clone()).node_count();
     }
     print_result("state: a snapshot taken", "ns", LOWER, start.elapsed().as_nanos() as f64 / 100_000.0, None, placed);
-    assert_eq!(clones, NODES * 100_000);
+    assert_eq!(cloned_node_count, NODES * 100_000);
     Ok(())
 }
 

@@ -170,24 +170,24 @@ fn fencing_action(
     let mut modes = volume.volume.requested_capabilities.iter().map(|capability| capability.access_mode.as_str());
     let is_safe_to_share = claim.read_only || modes.all(|mode| mode == MULTI_WRITER || is_reader_only(mode));
     let free = ReleaseAction::Commit(ReleaseStep::Free);
-    let force_after = Some(volume.volume.force_detach_after).filter(|after| after.as_nanos() > 0);
+    let force_after = Some(volume.volume.force_detach_after).filter(|delay| delay.as_nanos() > 0);
     let fencing = match (can_detach, is_safe_to_share) {
         (true, _) => Some((FENCE_GRACE, ReleaseAction::DetachController)),
         (false, true) => Some((FENCE_GRACE, free)),
         (false, false) => None,
     };
-    let (after, action) = match (force_after, fencing) {
+    let (delay, action) = match (force_after, fencing) {
         // A volume that opted in is detached first where possible, and freed regardless once that has failed.
-        (Some(after), _) if can_detach && claim.error.is_empty() => {
-            (Duration(after.as_nanos().min(FENCE_GRACE.as_nanos())), ReleaseAction::DetachController)
+        (Some(delay), _) if can_detach && claim.error.is_empty() => {
+            (Duration(delay.as_nanos().min(FENCE_GRACE.as_nanos())), ReleaseAction::DetachController)
         }
-        (Some(after), Some(fencing)) if now.since(since).as_nanos() < after.as_nanos() => {
-            if fencing.0.as_nanos() < after.as_nanos() { fencing } else { (after, free) }
+        (Some(delay), Some(fencing)) if now.since(since).as_nanos() < delay.as_nanos() => {
+            if fencing.0.as_nanos() < delay.as_nanos() { fencing } else { (delay, free) }
         }
-        (Some(after), _) => (after, free),
+        (Some(delay), _) => (delay, free),
         (None, Some(fencing)) => fencing,
         (None, None) => return ReleaseAction::WaitForOperator,
     };
-    let deadline = since.plus(after);
+    let deadline = since.plus(delay);
     if now.0 >= deadline.0 { action } else { ReleaseAction::WaitUntil(deadline) }
 }

@@ -40,7 +40,7 @@ api_struct! {
         pub autopilot: Option<AutopilotConfiguration> = "Autopilot",
         /// The command set that the cluster may use; 0 means the first.
         pub command_set: u32 = "CommandSet",
-        pub rehearsal: Text = "Rehearsal",
+        pub rehearsal_note: Text = "Rehearsal",
         pub second_set_index: u64 = "SecondSetIndex",
         pub service_removed_index: u64 = "ServiceRemovedIndex",
         pub acl_bootstrap_index: u64 = "ACLBootstrapIndex",

@@ -67,7 +67,7 @@ pub struct State {
     pub(crate) command_set: CommandSet,
     /// The index at which the cluster reached the second command set.
     pub(crate) second_set_index: u64,
-    pub(crate) rehearsal: Text,
+    pub(crate) rehearsal_note: Text,
     pub(crate) services: ServiceTable,
     pub(crate) variables: OrdMap<JobKey, Arc<StoredVariable>>,
     pub(crate) locked_variables: OrdSet<JobKey>,
@@ -113,7 +113,7 @@ impl State {
             cluster: None,
             command_set: CommandSet::FIRST,
             second_set_index: 0,
-            rehearsal: Text::default(),
+            rehearsal_note: Text::default(),
             services: ServiceTable::default(),
             variables: OrdMap::new(),
             locked_variables: OrdSet::new(),
@@ -147,8 +147,8 @@ impl State {
 
     /// The index of the last change of a table.
     pub fn table_index(&self, table: Table) -> u64 {
-        let (index, oldest) = (self.table_indexes[table as usize], self.min_table_index());
-        index.max(oldest)
+        let (index, min_index) = (self.table_indexes[table as usize], self.min_table_index());
+        index.max(min_index)
     }
 
     /// A lower bound for all table indexes: the index of the last restore. It matters for tables that are written only

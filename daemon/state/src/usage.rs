@@ -84,12 +84,12 @@ impl Footprint {
     /// Like `from_resources`, but marks the group's `ignore_collision` ports as shared.
     pub fn for_group(resources: &AllocatedResources, group: &TaskGroup) -> Self {
         let mut footprint = Self::from_resources(resources);
-        let shared = |value: u16| {
+        let is_shared = |value: u16| {
             let mut requested = group.networks.iter().flat_map(|network| &network.reserved_ports);
             requested.any(|port| port.ignore_collision && port.value == i64::from(value))
         };
         for port in &mut footprint.ports {
-            port.shared = shared(port.port);
+            port.shared = is_shared(port.port);
         }
         footprint
     }
@@ -315,8 +315,8 @@ impl NodeUsage {
     /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
     pub fn check_fit(&self, capacity: &Capacity, extra: &Footprint) -> Result<(), FitError> {
         let has_duplicate = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
-        let free = |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.cores, *core) == 0;
-        if !extra.cores.iter().all(free) || has_duplicate(&extra.cores) {
+        let is_free = |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.cores, *core) == 0;
+        if !extra.cores.iter().all(is_free) || has_duplicate(&extra.cores) {
             return Err(FitError::Cores);
         }
         let exceeds = |used: i64, extra: i64, limit: i64| extra > 0 && used.saturating_add(extra) > limit;

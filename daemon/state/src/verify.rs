@@ -84,7 +84,9 @@ impl State {
             ("deployment", deployed, by_deployment, self.allocations_by_deployment.len()),
         ] {
             if rows != found || rows != size {
-                problems.push(format!("{rows} allocations, of which {found} are in the index by {name}, which has {size} entries"));
+                problems.push(format!(
+                    "{rows} allocations, of which {found} are in the index by {name}, which has {size} entries"
+                ));
             }
         }
     }

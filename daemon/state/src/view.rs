@@ -105,7 +105,8 @@ impl State {
                         true => (&mut plugin.controllers, &mut plugin.controllers_healthy),
                         false => (&mut plugin.nodes, &mut plugin.nodes_healthy),
                     };
-                    by_node.insert(node.id.to_string(), CSIInfo { healthy, ..info.clone() }); *healthy_count += i64::from(healthy);
+                    by_node.insert(node.id.to_string(), CSIInfo { healthy, ..info.clone() });
+                    *healthy_count += i64::from(healthy);
                 }
             }
         }

@@ -183,12 +183,12 @@ fn stop(id: u8) -> AllocationStop {
 #[test]
 fn commits_only_the_placements_that_fit() {
     let mut cluster = TestCluster::new();
-    let other = NodeId([2; 16]);
-    cluster.add_node(other);
+    let other_node = NodeId([2; 16]);
+    cluster.add_node(other_node);
     cluster.register(3);
     assert_eq!(cluster.place(&[(1, 600)]).refresh_index, 0);
     let mut plan = cluster.plan(&[(2, 500), (3, 100)]);
-    plan.placements[0].placements[1].node_id = other;
+    plan.placements[0].placements[1].node_id = other_node;
     let result = cluster.commit(plan);
     assert_eq!((result.placed, &result.rejected_nodes, &result.rejected), (1, &vec![NODE], &vec![allocation_id(2)]));
     assert_eq!(result.refresh_index, cluster.index);
@@ -198,7 +198,7 @@ fn commits_only_the_placements_that_fit() {
 
     let mut all_at_once_plan = cluster.plan(&[(4, 500), (5, 100)]);
     all_at_once_plan.all_at_once = true;
-    all_at_once_plan.placements[0].placements[1].node_id = other;
+    all_at_once_plan.placements[0].placements[1].node_id = other_node;
     assert_eq!(cluster.commit(all_at_once_plan).placed, 0);
     assert!(cluster.state.allocation(allocation_id(5)).is_none());
 }
@@ -242,9 +242,9 @@ fn stopped_allocation_holds_resources_until_terminal_or_replaced() {
     cluster.register(1);
     cluster.place(&[(1, 800)]);
     cluster.set_client_status(1, ClientStatus::Running);
-    let mut stopping = cluster.plan(&[]);
-    stopping.stops = vec![stop(1)];
-    cluster.commit(stopping);
+    let mut stop_plan = cluster.plan(&[]);
+    stop_plan.stops = vec![stop(1)];
+    cluster.commit(stop_plan);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 0, "the first one may still run");
     let mut successor_plan = cluster.plan(&[(9, 800)]);
     successor_plan.placements[0].placements[0].index = 1;
@@ -293,13 +293,13 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
         [complete, failed],
         "a delayed batch is ignored in the log entry of a newer one"
     );
-    let stored = {
+    let restored = {
         let mut bytes = Vec::new();
         snapshot::write(&cluster.state, &mut bytes).unwrap();
         snapshot::read(&bytes[..]).unwrap()
     };
     assert_eq!(
-        (stored.last_update_sequence(NODE), &stored),
+        (restored.last_update_sequence(NODE), &restored),
         (9, &cluster.state),
         "snapshots persist the sequence number"
     );
@@ -404,17 +404,17 @@ fn skips_preemptions_if_the_job_was_purged_before_commit() {
 #[test]
 fn cancels_the_stop_when_the_successor_does_not_fit() {
     let mut cluster = TestCluster::new();
-    let full = NodeId([2; 16]);
-    cluster.add_node(full);
+    let full_node = NodeId([2; 16]);
+    cluster.add_node(full_node);
     cluster.register(3);
     let mut initial_plan = cluster.plan(&[(1, 800), (2, 900), (3, 100)]);
-    initial_plan.placements[0].placements[1].node_id = full;
+    initial_plan.placements[0].placements[1].node_id = full_node;
     cluster.commit(initial_plan);
 
     // 4 replaces 1 on a node that has since filled up; 5 depends on the resources of 1; 6 replaces 3 and fits.
     let mut update = cluster.plan(&[(4, 800), (5, 800), (6, 50)]);
     update.stops = vec![stop(1), stop(3)];
-    update.placements[0].placements[0].node_id = full;
+    update.placements[0].placements[0].node_id = full_node;
     update.placements[0].placements[0].previous = allocation_id(1);
     update.placements[0].placements[2].previous = allocation_id(3);
     let mut reduced = update.clone();
@@ -431,7 +431,7 @@ fn cancels_the_stop_when_the_successor_does_not_fit() {
 
     let mut lost = cluster.plan(&[(7, 800)]);
     lost.stops = vec![AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(1) }];
-    lost.placements[0].placements[0].node_id = full;
+    lost.placements[0].placements[0].node_id = full_node;
     lost.placements[0].placements[0].previous = allocation_id(1);
     assert_eq!(cluster.commit(lost).placed, 0);
     assert_eq!(
@@ -541,9 +541,9 @@ fn nodes_are_notified_of_server_changes_but_not_their_own_updates() {
         evaluations: vec![],
     }));
     assert_eq!(reported.node_updates, []);
-    let mut stopping = cluster.plan(&[]);
-    stopping.stops = vec![stop(2)];
-    let stopped = cluster.apply(Command::PlanResults(PlanResults { plans: vec![stopping], evaluations: vec![] }));
+    let mut stop_plan = cluster.plan(&[]);
+    stop_plan.stops = vec![stop(2)];
+    let stopped = cluster.apply(Command::PlanResults(PlanResults { plans: vec![stop_plan], evaluations: vec![] }));
     assert_eq!(stopped.node_updates, [(NODE, allocation_id(2))]);
     // The shutdown delay can be skipped for an allocation that is already stopping.
     let transition = DesiredTransition { no_shutdown_delay: Some(true), ..DesiredTransition::default() };

@@ -68,30 +68,30 @@ struct PlacementSpec {
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
-    let small = 0u8..4;
+    let small_range = 0u8..4;
     prop_oneof![
-        3 => (small.clone(), 0u8..4, prop::option::weighted(0.2, 0u8..3))
+        3 => (small_range.clone(), 0u8..4, prop::option::weighted(0.2, 0u8..3))
             .prop_map(|(job, count, enforce)| Operation::RegisterJob { job, count, enforce }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(job, purge)| Operation::DeregisterJob { job, purge }),
-        1 => small.clone().prop_map(|job| Operation::DeleteJob { job }),
-        1 => (small.clone(), 0u8..3).prop_map(|(job, version)| Operation::MarkStable { job, version }),
-        1 => (small.clone(), 0u8..5).prop_map(|(job, count)| Operation::Scale { job, count }),
-        3 => small.clone().prop_map(|node| Operation::RegisterNode { node }),
-        1 => small.clone().prop_map(|node| Operation::DeregisterNode { node }),
-        1 => (small.clone(), small.clone()).prop_map(|(node, status)| Operation::SetNodeStatus { node, status }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(node, eligible)| Operation::SetEligibility { node, eligible }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(node, enable)| Operation::Drain { node, enable }),
-        3 => (0u8..8, small.clone(), 0u8..5, 0u8..4)
+        1 => (small_range.clone(), any::<bool>()).prop_map(|(job, purge)| Operation::DeregisterJob { job, purge }),
+        1 => small_range.clone().prop_map(|job| Operation::DeleteJob { job }),
+        1 => (small_range.clone(), 0u8..3).prop_map(|(job, version)| Operation::MarkStable { job, version }),
+        1 => (small_range.clone(), 0u8..5).prop_map(|(job, count)| Operation::Scale { job, count }),
+        3 => small_range.clone().prop_map(|node| Operation::RegisterNode { node }),
+        1 => small_range.clone().prop_map(|node| Operation::DeregisterNode { node }),
+        1 => (small_range.clone(), small_range.clone()).prop_map(|(node, status)| Operation::SetNodeStatus { node, status }),
+        1 => (small_range.clone(), any::<bool>()).prop_map(|(node, eligible)| Operation::SetEligibility { node, eligible }),
+        1 => (small_range.clone(), any::<bool>()).prop_map(|(node, enable)| Operation::Drain { node, enable }),
+        3 => (0u8..8, small_range.clone(), 0u8..5, 0u8..4)
             .prop_map(|(evaluation, job, status, queued)| Operation::UpsertEvaluation { evaluation, job, status, queued }),
         1 => (0u8..8, 0u8..24).prop_map(|(evaluation, allocation)| Operation::DeleteEvaluation { evaluation, allocation }),
         6 => (0u8..24, 0u8..6, prop::option::of(any::<bool>()))
             .prop_map(|(allocation, status, healthy)| Operation::ClientUpdate { allocation, status, healthy }),
         1 => (0u8..24).prop_map(|allocation| Operation::Migrate { allocation }),
         12 => prop::collection::vec(plan(), 1..3).prop_map(Operation::Plan),
-        1 => (small.clone(), 0u8..5).prop_map(|(deployment, status)| Operation::DeploymentStatus { deployment, status }),
-        1 => (small.clone(), 0u8..24, any::<bool>())
+        1 => (small_range.clone(), 0u8..5).prop_map(|(deployment, status)| Operation::DeploymentStatus { deployment, status }),
+        1 => (small_range.clone(), 0u8..24, any::<bool>())
             .prop_map(|(deployment, allocation, healthy)| Operation::SetHealth { deployment, allocation, healthy }),
-        1 => small.prop_map(|deployment| Operation::DeleteDeployment { deployment }),
+        1 => small_range.prop_map(|deployment| Operation::DeleteDeployment { deployment }),
         1 => Just(Operation::Reconcile),
     ]
 }
@@ -226,7 +226,7 @@ fn evaluation(number: u8, job: u8, status: EvaluationStatus, queued: u8) -> Eval
 }
 
 fn to_command(state: &State, operation: &Operation) -> Command {
-    let default = || nomadd_model::Text::from("default");
+    let default_namespace = || nomadd_model::Text::from("default");
     match operation.clone() {
         Operation::RegisterJob { job: number, count, enforce } => Command::JobRegister(JobRegister {
             job: Arc::new(job(number, count)),
@@ -236,7 +236,7 @@ fn to_command(state: &State, operation: &Operation) -> Command {
             ..JobRegister::default()
         }),
         Operation::DeregisterJob { job, purge } => Command::JobDeregister(JobDeregister {
-            namespace: default(),
+            namespace: default_namespace(),
             id: job_name(job),
             purge,
             no_shutdown_delay: purge,
@@ -244,16 +244,19 @@ fn to_command(state: &State, operation: &Operation) -> Command {
             ..JobDeregister::default()
         }),
         Operation::DeleteJob { job } => Command::JobDelete(JobDelete {
-            jobs: vec![JobDeletion { key: JobKey { namespace: default(), id: job_name(job) }, modify_index: 0 }],
+            jobs: vec![JobDeletion {
+                key: JobKey { namespace: default_namespace(), id: job_name(job) },
+                modify_index: 0,
+            }],
         }),
         Operation::MarkStable { job, version } => Command::JobStability(JobStability {
-            namespace: default(),
+            namespace: default_namespace(),
             id: job_name(job),
             version: version.into(),
             stable: true,
         }),
         Operation::Scale { job, count } => Command::JobScale(JobScale {
-            namespace: default(),
+            namespace: default_namespace(),
             id: job_name(job),
             group: "g".into(),
             count: Some(count.into()),

@@ -246,14 +246,14 @@ pub async fn kill_orphans(pool: &Pool, report: &StartReport) {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
     let mut next_warning = Instant::now() + WARNING_INTERVAL;
     loop {
-        let orphans = report.clone();
-        let found = pool.run(move || kill_task(&orphans)).await.unwrap_or(KillOutcome::Signalled);
-        if found == KillOutcome::NoProcesses {
+        let start_report = report.clone();
+        let outcome = pool.run(move || kill_task(&start_report)).await.unwrap_or(KillOutcome::Signalled);
+        if outcome == KillOutcome::NoProcesses {
             break;
         }
         if Instant::now() >= next_warning {
             let pid = report.pid;
-            if found == KillOutcome::PermissionDenied {
+            if outcome == KillOutcome::PermissionDenied {
                 tracing::warn!(pid, "a task left processes of another user, which the agent is not permitted to kill");
                 break;
             }
@@ -269,12 +269,12 @@ pub async fn kill_orphans(pool: &Pool, report: &StartReport) {
 /// Kills a task's cgroups and its main process (unless the PID was reused) without its executor. Reports whether any
 /// process was found.
 pub fn kill_task(report: &StartReport) -> KillOutcome {
-    let found = cgroup::kill(&report.cgroups);
+    let outcome = cgroup::kill(&report.cgroups);
     if !process::is_running(report.pid, report.start_ticks) {
-        return found;
+        return outcome;
     }
     drop(process::kill(-report.pid, libc::SIGKILL));
-    found.max(cgroup::kill_all(vec![report.pid]))
+    outcome.max(cgroup::kill_all(vec![report.pid]))
 }
 
 /// Signals a task's main process without its executor.

@@ -108,7 +108,7 @@ impl DirectSupervisor {
 
     async fn start_in_cgroups(&self, plan: CgroupPlan, spec: ProcessSpec) -> Result<Handle, StartError> {
         let (executor, host_info) = (self.executors.executor.clone(), self.executors.host_info());
-        let blocking = self.executors.pool.run(move || {
+        let spawn = self.executors.pool.run(move || {
             let frame = ExecutorManager::prepare_spec_frame(
                 host_info,
                 executor_manager::TaskCgroups { plan, unit: None },
@@ -116,7 +116,7 @@ impl DirectSupervisor {
             )?;
             spawn_executor(&executor, &spec).map(|(pid, socket)| (pid, socket, frame, spec))
         });
-        let (executor_pid, socket, frame, spec) = blocking.await.map_err(|_| StartError::ShuttingDown)??;
+        let (executor_pid, socket, frame, spec) = spawn.await.map_err(|_| StartError::ShuttingDown)??;
         match self.executors.send_spec(socket, &frame, &spec, Parentage::Child).await {
             Ok(Some(handle)) => Ok(handle),
             failure => {
@@ -144,11 +144,11 @@ impl Supervisor for DirectSupervisor {
     }
 
     async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<AdoptOutcome, AdoptError> {
-        let adopted = self.executors.adopt(state_directory).await?;
-        if matches!(adopted, AdoptOutcome::Lost(LossReason::NeverStarted)) {
+        let outcome = self.executors.adopt(state_directory).await?;
+        if matches!(outcome, AdoptOutcome::Lost(LossReason::NeverStarted)) {
             self.remove_leftovers(id, state_directory).await;
         }
-        Ok(adopted)
+        Ok(outcome)
     }
 
     async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {

@@ -37,7 +37,8 @@ mod tests {
     #[test]
     fn a_partition_counts_as_its_disk() {
         for entry in fs::read_dir("/sys/dev/block").into_iter().flatten().flatten() {
-            let (sysfs_entry, uevent) = (entry.path(), fs::read_to_string(entry.path().join("uevent")).unwrap_or_default());
+            let (sysfs_entry, uevent) =
+                (entry.path(), fs::read_to_string(entry.path().join("uevent")).unwrap_or_default());
             let name = uevent.lines().find_map(|line| line.strip_prefix("DEVNAME=")).unwrap_or_default();
             let device = Path::new("/dev").join(name);
             if !sysfs_entry.join("partition").exists() || !device.exists() {

@@ -148,10 +148,10 @@ fn build_session(
 ) -> Result<ExecSession, ExecError> {
     match streams {
         CallerStreams::Pipes { stdin, stdout, stderr } => {
-            let pipe = start_error("pipe");
-            let stdin = pipe::Sender::from_owned_fd(stdin).map_err(&pipe)?;
-            let stdout = pipe::Receiver::from_owned_fd(stdout).map_err(&pipe)?;
-            let stderr = pipe::Receiver::from_owned_fd(stderr).map_err(&pipe)?;
+            let pipe_error = start_error("pipe");
+            let stdin = pipe::Sender::from_owned_fd(stdin).map_err(&pipe_error)?;
+            let stdout = pipe::Receiver::from_owned_fd(stdout).map_err(&pipe_error)?;
+            let stderr = pipe::Receiver::from_owned_fd(stderr).map_err(&pipe_error)?;
             Ok(ExecSession::with_pipes(pid, exit_rx, stdin, stdout, stderr))
         }
         CallerStreams::Terminal(master) => {
@@ -199,7 +199,7 @@ fn spawn_helper(helper: &Path, task: TargetTask, request: &ExecRequest) -> Resul
             umask: 0o022,
             rlimits: nofile_limit.iter().map(|limit| (limit.resource, limit.soft, limit.hard)).collect(),
             // In a container, the helper joins the network namespace along with the others.
-            network: if is_container { None } else { network_namespace_path(start_report.pid) },
+            network_namespace: if is_container { None } else { network_namespace_path(start_report.pid) },
             nice: 0,
         },
         target,

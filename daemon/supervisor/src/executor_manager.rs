@@ -153,7 +153,7 @@ impl ExecutorManager {
                 oom_score_adj: spec.oom_score_adj,
                 umask: spec.umask,
                 rlimits: spec.rlimits.iter().map(|limit| (limit.resource, limit.soft, limit.hard)).collect(),
-                network: spec.network.clone(),
+                network_namespace: spec.network.clone(),
                 nice: spec.limits.nice,
             },
             container: spec.container.clone(),
@@ -245,7 +245,8 @@ impl ExecutorManager {
     /// Probes a state directory once.
     pub async fn probe(&self, state_directory: &Path) -> Result<ProbeResult, AdoptError> {
         if let Ok(stream) = connection::connect(state_directory).await {
-            let (read_half, writer) = stream.into_split(); let mut reader = RecordReader::new(read_half);
+            let (read_half, writer) = stream.into_split();
+            let mut reader = RecordReader::new(read_half);
             if let Ok(Ok(Some(record))) = timeout(RESPONSE_TIMEOUT, reader.next()).await {
                 let path = state_directory.join(nomadd_executor::SOCKET_FILE);
                 let start_report =
@@ -262,12 +263,12 @@ impl ExecutorManager {
         }
         let directory = state_directory.to_owned();
         let read_files = move || {
-            let read = |name: &str| directory.join(name);
+            let state_path = |name: &str| directory.join(name);
             let read_error = |path: PathBuf| |source| AdoptError::Read { path, source };
-            if let Some(exit_report) = connection::read_exit(&directory).map_err(read_error(read(EXIT_FILE)))? {
+            if let Some(exit_report) = connection::read_exit(&directory).map_err(read_error(state_path(EXIT_FILE)))? {
                 return Ok(ProbeResult::Exited(connection::exit_status(exit_report)));
             }
-            let path = read(STATE_FILE);
+            let path = state_path(STATE_FILE);
             let start_report = connection::read_record(&path, StartReport::from_record).map_err(read_error(path))?;
             Ok(start_report.map_or(ProbeResult::NotStarted, ProbeResult::Unresponsive))
         };
@@ -301,7 +302,7 @@ impl ExecutorManager {
 
     /// Probes until the task's state is known, and kills the processes of a dead executor.
     pub async fn adopt(&self, state_directory: &Path) -> Result<AdoptOutcome, AdoptError> {
-        let mut deadline = Instant::now() + RESPONSE_TIMEOUT;
+        let mut next_warning = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             match self.probe_with_retry(state_directory).await? {
                 ProbeResult::Running(handle) => return Ok(AdoptOutcome::Running(handle)),
@@ -316,10 +317,10 @@ impl ExecutorManager {
                     // task.
                     if process::may_be_running(start_report.executor_pid, start_report.executor_start_ticks) {
                         sleep(Duration::from_millis(20)).await;
-                        if Instant::now() >= deadline {
+                        if Instant::now() >= next_warning {
                             let (pid, dir) = (start_report.executor_pid, state_directory.display());
                             tracing::warn!(pid, %dir, "a task's executor does not respond; still waiting");
-                            deadline = Instant::now() + WARNING_INTERVAL;
+                            next_warning = Instant::now() + WARNING_INTERVAL;
                         }
                         continue;
                     }
@@ -338,9 +339,9 @@ impl ExecutorManager {
     /// that it does not restart and the allocation's other tasks need not wait.
     async fn kill_orphans(&self, start_report: StartReport, state_directory: PathBuf) -> AdoptOutcome {
         let (exit_tx, mut exit_rx) = watch::channel(None);
-        let (pool, clock, orphans) = (self.pool.clone(), self.runtime.clock.clone(), start_report.clone());
+        let (pool, clock, orphan_report) = (self.pool.clone(), self.runtime.clock.clone(), start_report.clone());
         self.runtime.tasks.spawn(TaskKind::Supervision, async move {
-            let status = connection::kill_without_executor(&pool, &clock, &orphans).await;
+            let status = connection::kill_without_executor(&pool, &clock, &orphan_report).await;
             exit_tx.send_replace(Some(status));
         });
         let has_exited =
@@ -360,7 +361,7 @@ impl ExecutorManager {
 
     /// Stops a task without its executor: signals it, kills it after `kill_timeout`, and waits until no process
     /// remains.
-    pub async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
+    pub async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, kill_timeout: Duration) {
         let path = state_directory.join(STATE_FILE);
         let read_result = self.pool.run(move || connection::read_record(&path, StartReport::from_record)).await;
         let Ok(Ok(Some(start_report))) = read_result else { return };
@@ -375,7 +376,7 @@ impl ExecutorManager {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        drop(timeout(deadline, exited).await);
+        drop(timeout(kill_timeout, exited).await);
         connection::kill_orphans(&self.pool, &start_report).await;
     }
 

@@ -95,16 +95,16 @@ impl Query {
             arguments.extend(["--follow", "--no-tail"].map(str::to_owned));
         }
         arguments.push("--".to_owned());
-        let names = [
+        let fields = [
             ("NOMAD_NAMESPACE", Some(namespace)),
             ("NOMAD_JOB_ID", Some(job)),
             ("NOMAD_GROUP", group.as_ref()),
             ("NOMAD_TASK", task.as_ref()),
         ];
         // Match the names in the form in which they were logged.
-        let matches =
-            names.into_iter().filter_map(|(field, name)| Some(format!("{field}={}", spec::to_single_line(name?))));
-        arguments.extend(matches);
+        let field_matches =
+            fields.into_iter().filter_map(|(field, name)| Some(format!("{field}={}", spec::to_single_line(name?))));
+        arguments.extend(field_matches);
         arguments
     }
 
@@ -256,12 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn arguments_filter_by_job_and_names_cannot_become_flags() {
+    fn arguments_filter_by_job_and_names_cannot_inject_flags() {
         let arguments_text = |query: &Query| query.arguments().join(" ");
         let text = arguments_text(&query());
         assert!(text.ends_with("_COMM -- NOMAD_NAMESPACE=default NOMAD_JOB_ID=a/b c"), "{text}");
         let since = Some(Time(5_900_000_000));
-        let follow_query = Query { task: Some("--x".into()), since, until: since, follow: FollowMode::Follow, ..query() };
+        let follow_query =
+            Query { task: Some("--x".into()), since, until: since, follow: FollowMode::Follow, ..query() };
         let text = arguments_text(&follow_query);
         assert!(text.contains("--since=@5 --until=@6 --follow --no-tail -- "), "{text}");
         assert!(text.ends_with(" NOMAD_TASK=--x"), "{text}");

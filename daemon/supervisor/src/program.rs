@@ -51,39 +51,39 @@ pub enum ProgramError {
 /// and then in `search_path` (`a:b:c`).
 pub fn find(
     command: &str,
-    directory: &Path,
-    directories: &[&Path],
+    working_directory: &Path,
+    preferred_directories: &[&Path],
     search_path: Option<&str>,
 ) -> Result<PathBuf, ProgramError> {
     if command.is_empty() {
         return Err(ProgramError::Empty);
     }
     if command.contains('/') {
-        let bases = directories.iter().filter(|_| !command.starts_with('/'));
+        let bases = preferred_directories.iter().filter(|_| !command.starts_with('/'));
         let found = bases.map(|base| base.join(command)).find(|path| check_executable(path).is_none());
-        let path = found.unwrap_or_else(|| directory.join(command));
+        let path = found.unwrap_or_else(|| working_directory.join(command));
         return match check_executable(&path) {
             None => Ok(path),
-            Some(Unusable::Missing) => Err(ProgramError::NoFile { command: command.to_owned(), path }),
-            Some(Unusable::NotExecutable(reason)) => Err(ProgramError::NotExecutable { path, reason }),
+            Some(ExecutableProblem::Missing) => Err(ProgramError::NoFile { command: command.to_owned(), path }),
+            Some(ExecutableProblem::NotExecutable(reason)) => Err(ProgramError::NotExecutable { path, reason }),
         };
     }
     let searched = search_path.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH);
     let mut first_error = None;
-    let search_directories = directories.iter().map(|path| path.to_path_buf());
+    let search_directories = preferred_directories.iter().map(|path| path.to_path_buf());
     let search_directories =
         search_directories.chain(searched.split(':').filter(|part| part.starts_with('/')).map(PathBuf::from));
-    for path in search_directories.map(|candidate_directory| candidate_directory.join(command)) {
+    for path in search_directories.map(|directory| directory.join(command)) {
         match check_executable(&path) {
             None => return Ok(path),
-            Some(Unusable::Missing) => {}
-            Some(Unusable::NotExecutable(reason)) => {
+            Some(ExecutableProblem::Missing) => {}
+            Some(ExecutableProblem::NotExecutable(reason)) => {
                 first_error = first_error.or(Some(ProgramError::NotExecutable { path, reason }))
             }
         }
     }
-    let missing = || ProgramError::NotInPath { command: command.to_owned(), searched: searched.to_owned() };
-    Err(first_error.unwrap_or_else(missing))
+    let not_in_path = || ProgramError::NotInPath { command: command.to_owned(), searched: searched.to_owned() };
+    Err(first_error.unwrap_or_else(not_in_path))
 }
 
 /// Makes a command inside the allocation executable, as Nomad does, because a downloaded artifact has no execute bit.
@@ -92,19 +92,20 @@ pub fn find(
 /// write to these directories, so symlinks are not followed and hard-linked files are left alone. If nothing is
 /// changed, the later lookup reports why the command cannot run.
 pub fn make_executable(command: &Path, task_directory: &Path) {
-    let Some((allocation, task)) = task_directory.parent().zip(task_directory.file_name().map(Path::new)) else {
+    let Some((alloc_directory, task_name)) = task_directory.parent().zip(task_directory.file_name().map(Path::new))
+    else {
         return;
     };
-    let candidates = match (command.strip_prefix(allocation), command.strip_prefix("/")) {
+    let candidates = match (command.strip_prefix(alloc_directory), command.strip_prefix("/")) {
         (Ok(relative), _) => vec![relative.to_owned()],
         (_, Ok(relative)) if relative.starts_with("alloc") => vec![relative.to_owned()],
-        (_, Ok(relative)) => vec![task.join(relative)],
-        _ => vec![task.join("local").join(command), task.join(command)],
+        (_, Ok(relative)) => vec![task_name.join(relative)],
+        _ => vec![task_name.join("local").join(command), task_name.join(command)],
     };
     let add_execute_bits = |path: &PathBuf| -> io::Result<()> {
         let beneath = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
         let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(beneath);
-        let file = File::from(openat2(File::open(allocation)?, path, how)?);
+        let file = File::from(openat2(File::open(alloc_directory)?, path, how)?);
         let metadata = file.metadata()?;
         if !metadata.is_file() || metadata.nlink() > 1 || metadata.mode() & 0o111 != 0 {
             return Ok(());
@@ -116,17 +117,17 @@ pub fn make_executable(command: &Path, task_directory: &Path) {
     let _exists = candidates.iter().any(|path| add_execute_bits(path).is_ok());
 }
 
-enum Unusable {
+enum ExecutableProblem {
     Missing,
     NotExecutable(&'static str),
 }
 
-fn check_executable(path: &Path) -> Option<Unusable> {
+fn check_executable(path: &Path) -> Option<ExecutableProblem> {
     match fs::metadata(path) {
-        Err(_) => Some(Unusable::Missing),
-        Ok(metadata) if metadata.is_dir() => Some(Unusable::NotExecutable("it is a directory")),
+        Err(_) => Some(ExecutableProblem::Missing),
+        Ok(metadata) if metadata.is_dir() => Some(ExecutableProblem::NotExecutable("it is a directory")),
         Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => {
-            Some(Unusable::NotExecutable("it has no execute permission"))
+            Some(ExecutableProblem::NotExecutable("it has no execute permission"))
         }
         Ok(_) => None,
     }
@@ -172,11 +173,11 @@ mod tests {
 
     #[test]
     fn a_missing_or_non_executable_command_is_reported_with_its_path() {
-        let text = |command| find(command, Path::new("/"), &[], Some("/nowhere")).unwrap_err().to_string();
-        assert_eq!(text("/no/such"), "command \"/no/such\" not found: no file /no/such");
-        assert_eq!(text("nosuch"), "command \"nosuch\" not found; searched PATH=/nowhere");
-        assert_eq!(text("/etc"), "/etc is not executable: it is a directory");
-        assert_eq!(text("/etc/passwd"), "/etc/passwd is not executable: it has no execute permission");
-        assert_eq!(text(""), "the command is empty");
+        let error_text = |command| find(command, Path::new("/"), &[], Some("/nowhere")).unwrap_err().to_string();
+        assert_eq!(error_text("/no/such"), "command \"/no/such\" not found: no file /no/such");
+        assert_eq!(error_text("nosuch"), "command \"nosuch\" not found; searched PATH=/nowhere");
+        assert_eq!(error_text("/etc"), "/etc is not executable: it is a directory");
+        assert_eq!(error_text("/etc/passwd"), "/etc/passwd is not executable: it has no execute permission");
+        assert_eq!(error_text(""), "the command is empty");
     }
 }

@@ -138,8 +138,8 @@ pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, 
     let open_in_task = || {
         // Check the file before opening it, because a container may have put anything there.
         let ptmx = open(Path::new(&format!("/proc/{pid}/root/dev/pts/ptmx")), libc::O_PATH | libc::O_NOFOLLOW).ok()?;
-        let is_terminal = file_system_magic(&ptmx).ok()? == libc::DEVPTS_SUPER_MAGIC;
-        is_terminal.then(|| open(Path::new(&format!("/proc/self/fd/{}", ptmx.as_raw_fd())), flags).ok())?
+        let is_devpts = file_system_magic(&ptmx).ok()? == libc::DEVPTS_SUPER_MAGIC;
+        is_devpts.then(|| open(Path::new(&format!("/proc/self/fd/{}", ptmx.as_raw_fd())), flags).ok())?
     };
     let master = OwnedFd::from(open_in_task().map_or_else(|| open(Path::new("/dev/ptmx"), flags), Ok)?);
     let (unlocked, size): (libc::c_int, _) = (0, winsize(rows, columns));

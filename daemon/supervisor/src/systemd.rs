@@ -112,7 +112,7 @@ impl Systemd {
         let parent = &config.cgroup_parent;
         let slice = ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::InvalidParent(parent.clone()))?;
         let executors = ExecutorManager::new(config, runtime.clone())?;
-        let (bus, release) = Bus::connect(&manager, runtime).await?;
+        let (bus, systemd_version) = Bus::connect(&manager, runtime).await?;
         if let Ok((_agent_socket, executor_socket)) = executor_manager::control_sockets() {
             bus.probe_fd_passing(&executor_socket).await.map_err(SystemdError::FdPassing)?;
         }
@@ -132,11 +132,12 @@ impl Systemd {
         for (controller, reason) in enforcement.missing() {
             tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
         }
-        tracing::info!(release, ?cgroup_version, slice = parent, "tasks run as systemd units");
+        tracing::info!(systemd_version, ?cgroup_version, slice = parent, "tasks run as systemd units");
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let (agent_service, rlimits) =
             (name::own_service(&cgroups, &manager).map(str::to_owned), sys::resource_limits());
-        let (supports_slice_weights, is_agent_stopping) = (supports_slice_weights(&release), AtomicBool::new(false));
+        let (supports_slice_weights, is_agent_stopping) =
+            (supports_slice_weights(&systemd_version), AtomicBool::new(false));
         Ok(Self {
             executors,
             manager,
@@ -193,11 +194,11 @@ impl Systemd {
         cgroups: executor_manager::TaskCgroups,
         spec: &ProcessSpec,
     ) -> Result<Option<Handle>, StartError> {
-        let (host_info, task, name) = (self.executors.host_info(), spec.clone(), unit.to_owned());
+        let (host_info, task_spec, unit_name) = (self.executors.host_info(), spec.clone(), unit.to_owned());
         let prepared = self.executors.pool.run(move || {
-            let frame = ExecutorManager::prepare_spec_frame(host_info, cgroups, &task)?;
-            let state_error = |source| StartError::State { directory: task.state_directory.clone(), source };
-            fs::write(task.state_directory.join(UNIT_FILE), name).map_err(state_error)?;
+            let frame = ExecutorManager::prepare_spec_frame(host_info, cgroups, &task_spec)?;
+            let state_error = |source| StartError::State { directory: task_spec.state_directory.clone(), source };
+            fs::write(task_spec.state_directory.join(UNIT_FILE), unit_name).map_err(state_error)?;
             executor_manager::control_sockets()
                 .map(|(agent_socket, executor_socket)| (frame, agent_socket, executor_socket))
                 .map_err(state_error)
@@ -208,7 +209,7 @@ impl Systemd {
         let agent_service = self.agent_service.as_deref().filter(|_| !self.is_agent_stopping.load(Ordering::Acquire));
         let mut placement = UnitPlacement { slice: &slice, agent_service, host_state: HostState::Running };
         let weighted_slice = self.supports_slice_weights.then(|| (slice.as_str(), properties::for_slice(&spec.limits)));
-        let mut auxiliary: Vec<_> = weighted_slice.into_iter().collect();
+        let mut auxiliary_units: Vec<_> = weighted_slice.into_iter().collect();
         loop {
             let properties = properties::for_task(
                 spec,
@@ -219,12 +220,14 @@ impl Systemd {
                 &executor_socket,
             );
             // Use mode `replace`, because the slice may be stopping after its last task has exited.
-            let body = (unit, "replace", properties, &auxiliary);
+            let body = (unit, "replace", properties, &auxiliary_units);
             let (result, attempts) = self.bus.call_manager("StartTransientUnit", &body).await;
             match result {
                 Ok(_) => break,
                 // Another task of the allocation is running, or has just exited.
-                Err(error) if error.has_name("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
+                Err(error) if error.has_name("UnitExists") && error.to_string().contains(&slice) => {
+                    auxiliary_units.clear()
+                }
                 Err(error) if error.has_name("UnitExists") => {
                     match (self.belongs_to_task(unit, &spec.id).await, attempts) {
                         // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
@@ -244,7 +247,7 @@ impl Systemd {
         }
         // Only the unit holds the other end now, so end of file means that the executor has exited.
         drop(executor_socket);
-        if auxiliary.is_empty() {
+        if auxiliary_units.is_empty() {
             // The slice already existed or was created without its weight. It cannot disappear now, because the
             // executor is waiting for its specification.
             let weight_request = (slice.as_str(), true, properties::for_slice(&spec.limits));
@@ -265,7 +268,7 @@ impl Systemd {
     /// Returns whether a unit belongs to this task, or `None` if it is gone or cannot be queried.
     async fn belongs_to_task(&self, unit: &str, id: &TaskHandleId) -> Option<bool> {
         let fields = self.unit_journal_fields(unit).await.ok()?;
-        let has_field = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
+        let has_field = |name: &str, value: &str| fields.get(name).is_some_and(|actual| actual == value);
         Some(has_field("NOMAD_ALLOC_ID", &id.allocation) && has_field("NOMAD_TASK", &id.task))
     }
 
@@ -374,11 +377,11 @@ impl Supervisor for Systemd {
     }
 
     async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<AdoptOutcome, AdoptError> {
-        let adopted = self.executors.adopt(state_directory).await?;
-        if matches!(adopted, AdoptOutcome::Lost(LossReason::NeverStarted | LossReason::ExecutorDied)) {
+        let outcome = self.executors.adopt(state_directory).await?;
+        if matches!(outcome, AdoptOutcome::Lost(LossReason::NeverStarted | LossReason::ExecutorDied)) {
             self.remove_leftovers(id, state_directory).await;
         }
-        Ok(adopted)
+        Ok(outcome)
     }
 
     async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
@@ -442,22 +445,22 @@ impl Supervisor for Systemd {
 /// mounts that it creates.
 pub(crate) fn service_with_private_mounts() -> Option<String> {
     let manager = ServiceManager::detect().ok().filter(|manager| *manager == ServiceManager::System)?;
-    let mounts = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
+    let mount_namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     // If PID 1 cannot be inspected, assume the same namespace.
-    let has_private_mounts = mounts("self")? != mounts("1")?;
+    let has_private_mounts = mount_namespace("self")? != mount_namespace("1")?;
     let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
     name::own_service(&cgroups, &manager).filter(|_| has_private_mounts).map(str::to_owned)
 }
 
 /// Returns whether this systemd release (252 or later) can create a transient slice that also has drop-in files.
-fn supports_slice_weights(release: &str) -> bool {
-    let number = release.trim_start_matches('v').split(|character: char| !character.is_ascii_digit()).next();
+fn supports_slice_weights(systemd_version: &str) -> bool {
+    let number = systemd_version.trim_start_matches('v').split(|character: char| !character.is_ascii_digit()).next();
     number.and_then(|number| number.parse::<u32>().ok()).is_some_and(|number| number >= 252)
 }
 
 /// Returns whether these journal fields belong to another task of the same allocation.
 fn is_sibling(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
-    let has_field = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
+    let has_field = |name: &str, value: &str| fields.get(name).is_some_and(|actual| actual == value);
     has_field("NOMAD_ALLOC_ID", &id.allocation) && !has_field("NOMAD_TASK", &id.task)
 }
 
@@ -483,9 +486,9 @@ fn enforcement(hierarchies: &Hierarchies, cpuset_cgroups: Option<&Cgroups>) -> E
 fn write_drop_ins(manager: &ServiceManager, slice: &ParentSlice) -> Result<bool, SystemdError> {
     const HEADER: &str = "# Written by nomadd at each start.\n[Unit]\nDefaultDependencies=no\n";
     const ALLOCATION_SETTINGS: &str = "Description=nomadd: tasks of allocation %j\nStopWhenUnneeded=yes\n";
-    let (units, mut has_changed) = (manager.runtime_unit_directory(), false);
+    let (unit_directory, mut has_changed) = (manager.runtime_unit_directory(), false);
     for (drop_in, text) in [(slice.drop_in_directory(), ALLOCATION_SETTINGS), (slice.parent_drop_in_directory(), "")] {
-        let drop_in = units.join(drop_in);
+        let drop_in = unit_directory.join(drop_in);
         let (path, text) = (drop_in.join("50-nomadd.conf"), format!("{HEADER}{text}"));
         if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             continue;

@@ -116,7 +116,7 @@ pub fn read(cgroups: &[PathBuf], pid: i32, sampled_at: Instant) -> Usage {
             usage.cpu_total_ns = totals.user_ns + totals.system_ns;
         }
         if no_memory {
-            (usage.rss, usage.usage) = (totals.resident, totals.resident);
+            (usage.rss, usage.usage) = (totals.resident_bytes, totals.resident_bytes);
         }
     }
     usage
@@ -124,18 +124,18 @@ pub fn read(cgroups: &[PathBuf], pid: i32, sampled_at: Instant) -> Usage {
 
 fn read_cpu(usage: &mut Usage, cgroup: &Path) {
     // This applies to hosts with only cgroup v1.
-    let is_missing = !usage.measured_controllers.contains(&Controller::Cpu);
-    if is_missing && cgroup.join("cpuacct.usage").exists() {
-        let account = CpuAcctController::new(cgroup.to_owned(), PathBuf::new()).cpuacct();
-        usage.cpu_total_ns = account.usage;
-        (usage.cpu_user_ns, usage.cpu_system_ns) = (account.usage_user, account.usage_sys);
+    let is_unmeasured = !usage.measured_controllers.contains(&Controller::Cpu);
+    if is_unmeasured && cgroup.join("cpuacct.usage").exists() {
+        let accounting = CpuAcctController::new(cgroup.to_owned(), PathBuf::new()).cpuacct();
+        usage.cpu_total_ns = accounting.usage;
+        (usage.cpu_user_ns, usage.cpu_system_ns) = (accounting.usage_user, accounting.usage_sys);
         usage.measured_controllers.push(Controller::Cpu);
     }
     // Both versions have this file, and cgroups-rs returns its text.
     let stat = CpuController::new(cgroup.to_owned(), PathBuf::new(), true).cpu().stat;
     let field =
         |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse::<u64>().ok());
-    if let Some(total) = field("usage_usec").filter(|_| is_missing) {
+    if let Some(total) = field("usage_usec").filter(|_| is_unmeasured) {
         usage.cpu_total_ns = total * 1000;
         usage.cpu_user_ns = field("user_usec").unwrap_or(0) * 1000;
         usage.cpu_system_ns = field("system_usec").unwrap_or(0) * 1000;
@@ -187,7 +187,7 @@ pub(crate) fn process_tree(pid: i32) -> Vec<i32> {
 struct ProcessTotals {
     user_ns: u64,
     system_ns: u64,
-    resident: u64,
+    resident_bytes: u64,
 }
 
 fn sum_process_stats(pids: &[i32]) -> ProcessTotals {
@@ -202,7 +202,7 @@ fn sum_process_stats(pids: &[i32]) -> ProcessTotals {
         let field = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         totals.user_ns += field(11) * TICK_NS;
         totals.system_ns += field(12) * TICK_NS;
-        totals.resident += field(21) * PAGE_BYTES;
+        totals.resident_bytes += field(21) * PAGE_BYTES;
     }
     totals
 }

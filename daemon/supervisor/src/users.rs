@@ -134,10 +134,10 @@ mod tests {
 
     #[test]
     fn errors_name_the_unknown_user_or_group() {
-        let text = |form| lookup(form).unwrap_err().to_string();
-        assert_eq!(text("no-such-user"), "user \"no-such-user\" does not exist on this host");
-        assert_eq!(text("root:no-such-group"), "group \"no-such-group\" does not exist on this host");
-        assert_eq!(text("4123456"), "user \"4123456\" does not exist on this host");
-        assert_eq!(text(""), "user \"\" does not exist on this host");
+        let error_text = |form| lookup(form).unwrap_err().to_string();
+        assert_eq!(error_text("no-such-user"), "user \"no-such-user\" does not exist on this host");
+        assert_eq!(error_text("root:no-such-group"), "group \"no-such-group\" does not exist on this host");
+        assert_eq!(error_text("4123456"), "user \"4123456\" does not exist on this host");
+        assert_eq!(error_text(""), "user \"\" does not exist on this host");
     }
 }

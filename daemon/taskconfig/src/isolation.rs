@@ -55,7 +55,9 @@ const COMMON_KEYS: [Key; 8] = [
 ];
 
 /// Concatenates a driver's own keys with the shared ones.
-const fn concat_keys<const DRIVER: usize, const COMBINED: usize, const ALL: usize>(driver_keys: [Key; DRIVER]) -> [Key; ALL] {
+const fn concat_keys<const DRIVER: usize, const COMBINED: usize, const ALL: usize>(
+    driver_keys: [Key; DRIVER],
+) -> [Key; ALL] {
     assert!(COMBINED == DRIVER + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut combined = [COMMON_KEYS[0]; COMBINED];
     let mut index = 0;

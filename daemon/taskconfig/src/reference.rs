@@ -164,8 +164,11 @@ fn is_registry(text: &str) -> bool {
             return false;
         }
     } else {
-        let is_valid_label = |label: &str| { !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-                && !label.starts_with('-') && !label.ends_with('-')
+        let is_valid_label = |label: &str| {
+            !label.is_empty()
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+                && !label.starts_with('-')
+                && !label.ends_with('-')
         };
         if !host.split('.').all(is_valid_label) {
             return false;

@@ -135,8 +135,8 @@ impl ResourceOptions {
         let Self { cpu_hard_limit, pids, nice: _, io_weight, disks, ulimit: _ } = self;
         let candidates =
             [(*cpu_hard_limit, "cpu_hard_limit"), (pids.is_some(), "pids_limit"), (io_weight.is_some(), "io_weight")];
-        let disk = disks.first().map(|(key, ..)| *key);
-        candidates.into_iter().find_map(|(is_set, key)| is_set.then_some(key)).or(disk)
+        let disk_key = disks.first().map(|(key, ..)| *key);
+        candidates.into_iter().find_map(|(is_set, key)| is_set.then_some(key)).or(disk_key)
     }
 
     /// Returns a key that raises the task's CPU priority, with a description for the error message.
@@ -175,11 +175,11 @@ pub fn ulimit(config: &ConfigReader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
         let invalid = |reason: &str| config.error("ulimit", &format!("has {name} = {text:?}, {reason}"));
         let resource = rlimit_resource(&name).ok_or_else(|| invalid("but there is no such limit"))?;
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));
-        let value = |text: &str| match text.trim() {
+        let parse_limit = |text: &str| match text.trim() {
             "-1" | "unlimited" => Some(u64::MAX),
             text => text.parse().ok(),
         };
-        let (Some(soft), Some(hard)) = (value(soft), value(hard)) else {
+        let (Some(soft), Some(hard)) = (parse_limit(soft), parse_limit(hard)) else {
             return Err(invalid("which is neither a number nor SOFT:HARD"));
         };
         if soft > hard {

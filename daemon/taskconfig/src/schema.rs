@@ -124,23 +124,23 @@ impl<'a> ConfigReader<'a> {
 
     fn new(driver: &str, keys: &[Key], config: &'a Value, phase: Phase) -> Result<Self, ConfigError> {
         let with_values = |values| Self { driver: driver.to_owned(), phase, values };
-        let empty = with_values(BTreeMap::new());
+        let empty_reader = with_values(BTreeMap::new());
         let object = match config {
             Value::Null => None,
             Value::Object(object) => Some(object),
             Value::Array(list) => match &list[..] {
                 [] => None,
                 [Value::Object(object)] => Some(object),
-                _ => return Err(empty.error("config", "must be one block")),
+                _ => return Err(empty_reader.error("config", "must be one block")),
             },
             // Interpolation may turn this string into a block.
             Value::String(text) if phase == Phase::AsWritten && is_unresolved(text) => None,
-            _ => return Err(empty.error("config", "must be a block")),
+            _ => return Err(empty_reader.error("config", "must be a block")),
         };
         let mut values = BTreeMap::new();
         for (name, value) in object.into_iter().flatten() {
             let Some(key) = keys.iter().find(|key| key.name == name) else {
-                let mut error = empty.error(name, "is not known");
+                let mut error = empty_reader.error(name, "is not known");
                 error.suggestion = nearest(name, keys.iter().map(|key| key.name)).map(str::to_owned);
                 return Err(error);
             };
@@ -166,7 +166,7 @@ impl<'a> ConfigReader<'a> {
             if !matches_kind(key.kind, value, phase) {
                 let actual = serde_json::to_string(value).unwrap_or_default();
                 let actual: String = actual.chars().take(60).collect();
-                return Err(empty.error(name, &format!("must be {}, not {actual}", key.kind.description())));
+                return Err(empty_reader.error(name, &format!("must be {}, not {actual}", key.kind.description())));
             }
             values.insert(name.as_str(), value);
         }

@@ -43,8 +43,8 @@ pub(crate) const fn between(
     Function { name, min_arguments, max_arguments, run }
 }
 
-pub(crate) const fn exact(name: &'static str, arguments: usize, run: FunctionImpl) -> Function {
-    between(name, arguments, arguments, run)
+pub(crate) const fn exact(name: &'static str, arity: usize, run: FunctionImpl) -> Function {
+    between(name, arity, arity, run)
 }
 
 const fn variadic(name: &'static str, min_arguments: usize, run: FunctionImpl) -> Function {

@@ -134,7 +134,7 @@ fn matches_glob(glob: &str, name: &str) -> bool {
     match glob.split_once('*') {
         None => glob == name,
         Some((prefix, rest)) => name.strip_prefix(prefix).is_some_and(|tail| {
-            (0..=tail.len()).any(|start| tail.get(start..).is_some_and(|end| matches_glob(rest, end)))
+            (0..=tail.len()).any(|start| tail.get(start..).is_some_and(|suffix| matches_glob(rest, suffix)))
         }),
     }
 }

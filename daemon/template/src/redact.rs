@@ -16,14 +16,14 @@ pub(crate) fn redact(message: &str, template: &str, mut secrets: Vec<&str>) -> S
     while let Some(start) = rest.find(['"', '`']) {
         let (before, inside) = rest.split_at(start + 1);
         let quote = &before[start..];
-        let (quoted, after) = inside.split_at(closing_quote(inside, quote).unwrap_or(inside.len()));
+        let (quoted, after) = inside.split_at(find_closing_quote(inside, quote).unwrap_or(inside.len()));
         result.extend([before, if template.contains(quoted) { quoted } else { REDACTED }, quote]);
         rest = after.get(1..).unwrap_or_default();
     }
     result + rest
 }
 
-fn closing_quote(text: &str, quote: &str) -> Option<usize> {
+fn find_closing_quote(text: &str, quote: &str) -> Option<usize> {
     let mut bytes = text.bytes().enumerate();
     while let Some((index, byte)) = bytes.next() {
         if quote.as_bytes() == [byte] {

@@ -53,7 +53,7 @@ fn compile(text: &str, left: &str, right: &str, pass: &Arc<Pass>) -> Result<Tera
 
 fn check_cost(text: &str) -> Result<(), TemplateError> {
     // Counts the characters that can precede a name that tera resolves, inside or outside a tag.
-    let references = |text: &str| {
+    let count_references = |text: &str| {
         text.matches(['(', '|', '<']).count()
             + text
                 .split(|c: char| !c.is_ascii_alphabetic())
@@ -64,8 +64,9 @@ fn check_cost(text: &str) -> Result<(), TemplateError> {
         format!("a tera template has at most {} KiB", MAX_TEMPLATE_BYTES >> 10)
     } else if text.matches("elif").count() > MAX_ELIFS {
         format!("a tera template has at most {MAX_ELIFS} elif branches")
-    } else if references(text).saturating_mul(text.len()) > MAX_COPIED_BYTES
-        || text.lines().map(|line| references(line) as u64 * line.len() as u64).sum::<u64>() > MAX_REPORTED_BYTES as u64
+    } else if count_references(text).saturating_mul(text.len()) > MAX_COPIED_BYTES
+        || text.lines().map(|line| count_references(line) as u64 * line.len() as u64).sum::<u64>()
+            > MAX_REPORTED_BYTES as u64
     {
         "the tera template has too many calls, filters and < signs for its size; split it, or its longest lines"
             .to_owned()

@@ -94,9 +94,11 @@ fn position_after(prefix: &[u8]) -> (usize, usize) {
     (text.matches(['\r', '\n']).count() + 1, last_line.chars().count() + 1)
 }
 
-fn decode_utf16_bytes(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
+fn decode_utf16_bytes(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return Err(DecodeError::NotUtf16) };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().map_err(|_| DecodeError::NotUtf16)
+    char::decode_utf16(pairs.iter().copied().map(to_code_unit))
+        .collect::<Result<_, _>>()
+        .map_err(|_| DecodeError::NotUtf16)
 }
 
 #[cfg(test)]

@@ -61,8 +61,9 @@ impl HostVolumes {
     pub async fn create(&self, volume: HostVolume) -> Result<HostVolume, Error> {
         let _guard = self.name_locks.lock(&volume.name).await;
         let stored = self.stored_volumes().await?;
-        if let Some(other) = stored.iter().find(|existing| existing.name == volume.name && existing.id != volume.id) {
-            let HostVolume { name, id, .. } = other;
+        if let Some(duplicate) = stored.iter().find(|existing| existing.name == volume.name && existing.id != volume.id)
+        {
+            let HostVolume { name, id, .. } = duplicate;
             return Err(Error::Invalid(format!("this node already has a host volume named {name:?}, with ID {id}")));
         }
         self.provision(volume).await

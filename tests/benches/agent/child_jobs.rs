@@ -37,14 +37,14 @@ pub async fn periodic_launch_delay() {
     const PERIOD: u64 = 4;
     let (cluster, _nodes) = start_cluster().await;
     let server = &cluster.servers[0];
-    let periodic = |number| {
+    let periodic_job_request = |number| {
         parent_job_request(
             &format!("cron-{number:04}"),
             "Periodic",
             json!({"Specs": [format!("*/{PERIOD} * * * * * *")]}),
         )
     };
-    send_all(server, (0..JOBS).map(periodic).collect()).await;
+    send_all(server, (0..JOBS).map(periodic_job_request).collect()).await;
     let mut connection = Connection::open_at(&server.host, server.port).await.expect("a connection");
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970");
     let mut samples = Vec::new();
@@ -83,11 +83,11 @@ pub async fn memory_after_gc() {
     for wave in 1..=10 {
         let children = send_all(server, vec![dispatch_request(); WAVE as usize]).await;
         assert!(nodes.wait_for_count("running", wave * WAVE, TIMEOUT).await, "{}", nodes.counts());
-        let stop = |child: &Vec<u8>| {
+        let stop_request = |child: &Vec<u8>| {
             let child: Value = serde_json::from_slice(child).expect("JSON");
             encode_request("DELETE", &format!("/v1/job/{}", child["DispatchedJobID"].as_str().expect("an ID")), b"")
         };
-        send_all(server, children.iter().map(stop).collect()).await;
+        send_all(server, children.iter().map(stop_request).collect()).await;
         assert!(nodes.wait_for_count("stopped", wave * WAVE, TIMEOUT).await, "{}", nodes.counts());
         send_all(server, vec![encode_request("PUT", "/v1/system/gc", b"")]).await;
     }

@@ -29,10 +29,10 @@ const ROUNDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NODES: usize = 5000;
 
-fn register_job_request(number: usize, size: usize) -> Vec<u8> {
+fn register_job_request(number: usize, padding_bytes: usize) -> Vec<u8> {
     let name = format!("written-{number}");
     let job = json!({"Job": {"ID": name, "Name": name, "Type": "service", "Datacenters": ["*"],
-        "Meta": {"filling": "x".repeat(size)}, "TaskGroups": [{"Name": "g", "Count": 0, "Tasks": [{
+        "Meta": {"filling": "x".repeat(padding_bytes)}, "TaskGroups": [{"Name": "g", "Count": 0, "Tasks": [{
             "Name": "t", "Driver": "raw_exec", "Config": {"command": "/bin/sleep", "args": ["1000"]},
             "Resources": {"CPU": 10, "MemoryMB": 16}}]}]}});
     encode_request("PUT", "/v1/jobs", job.to_string().as_bytes())
@@ -213,8 +213,8 @@ async fn job_throughput(follower: &Agent) {
 /// Join time and idle cost of a client in a cluster of 5,000 nodes.
 pub async fn client_join_and_idle_cost() {
     let mut cluster = Cluster::form(3, 0).await;
-    let rpc: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
-    let nodes = SimulatedNodes::start(NODES, &rpc);
+    let rpc_addresses: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
+    let nodes = SimulatedNodes::start(NODES, &rpc_addresses);
     assert!(nodes.wait_for_count("subscribed", NODES as u64, Duration::from_secs(180)).await, "{}", nodes.counts());
     let mut client = nomadd_tests::cluster::client("c1", &cluster.servers);
     let started_at = Instant::now();

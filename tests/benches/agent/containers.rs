@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
+use super::footprint::pss_megabytes;
 use super::report::{Better, print_latency_rows, print_row};
 use super::tasks::shell_job;
 
@@ -34,9 +35,9 @@ pub async fn startup_latency_and_memory() {
     let mut samples = Vec::new();
     for number in 0..JOBS {
         let name = format!("container-{number}");
-        let body = encode_request("PUT", "/v1/jobs", container_job(&name, &image).to_string().as_bytes());
+        let request = encode_request("PUT", "/v1/jobs", container_job(&name, &image).to_string().as_bytes());
         let start = Instant::now();
-        let reply = connection.send(&body).await.expect("a response");
+        let reply = connection.send(&request).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         start_pipe.read_u8().await.expect("the task writes");
         if number >= WARMUP_JOBS {
@@ -70,10 +71,4 @@ fn container_job(name: &str, image: &str) -> Value {
     task["Config"]["network_mode"] = "host".into();
     task["VolumeMounts"] = json!([{"Volume": "p", "Destination": "/pipes"}]);
     job
-}
-
-fn pss_megabytes(pid: u32) -> f64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("the executor runs");
-    let line = text.lines().find_map(|line| line.strip_prefix("Pss:")).expect("a line for the PSS");
-    line.trim_end_matches("kB").trim().parse::<f64>().expect("a number") / 1024.0
 }

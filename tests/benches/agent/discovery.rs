@@ -169,7 +169,7 @@ pub async fn idle_check_cost() {
         if passing == 100 { Ok(()) } else { Err(passing) }
     })
     .await;
-    let ticks = || {
+    let cpu_ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", agent.pid())).expect("the agent runs");
         stat.split(' ').skip(13).take(2).map(|field| field.parse::<f64>().expect("a number")).sum::<f64>()
     };
@@ -180,7 +180,7 @@ pub async fn idle_check_cost() {
             .and_then(|index| index.parse::<f64>().ok())
             .expect("an index")
     };
-    let (first_index, first_ticks) = (applied_index().await, ticks());
+    let (first_index, first_ticks) = (applied_index().await, cpu_ticks());
     tokio::time::sleep(Duration::from_secs(20)).await;
     // A tick is a hundredth of a second, so ticks per second are percent of a core.
     let load = "100 allocations with 20 checks each, for 20 s";
@@ -188,7 +188,7 @@ pub async fn idle_check_cost() {
         "CPU of 2,000 http checks every 10 s",
         "% of a core",
         Better::Lower,
-        &[(ticks() - first_ticks) / 20.0],
+        &[(cpu_ticks() - first_ticks) / 20.0],
         10.0,
         load,
     );

@@ -110,7 +110,7 @@ pub fn rss_megabytes(pid: u32) -> f64 {
     proc_field(pid, "status", "VmRSS:").unwrap_or(f64::NAN) * 1024.0 / 1e6
 }
 /// The proportional set size in MB.
-fn pss_megabytes(pid: u32) -> f64 {
+pub fn pss_megabytes(pid: u32) -> f64 {
     proc_field(pid, "smaps_rollup", "Pss:").unwrap_or(f64::NAN) * 1024.0 / 1e6
 }
 fn parent_pid(pid: u32) -> Option<u32> {

@@ -128,17 +128,17 @@ pub async fn idle_traffic() {
                 client.sh(&format!("nft add rule inet count {hook} {port} counter name gossip"));
             }
         }
-        let bytes = |client: &Host| {
+        let read_counter = |client: &Host| {
             let counter_output = client.sh("nft list counter inet count gossip");
             let count = counter_output.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
             (Instant::now(), count.and_then(|count| count.parse::<f64>().ok()).expect("nft prints the counter"))
         };
-        let before: Vec<_> = sampled_clients.iter().map(bytes).collect();
+        let before: Vec<_> = sampled_clients.iter().map(read_counter).collect();
         tokio::time::sleep(SAMPLE_WINDOW).await;
         let rate = |((end, after), (start, before)): ((Instant, f64), (Instant, f64))| {
             (after - before) / (end - start).as_secs_f64() / 1e3
         };
-        let samples: Vec<f64> = sampled_clients.iter().map(bytes).zip(before).map(rate).collect();
+        let samples: Vec<f64> = sampled_clients.iter().map(read_counter).zip(before).map(rate).collect();
         assert!(samples.iter().all(|rate| *rate > 0.0), "a client does not gossip");
         print_row(
             "gossip of an idle client among 50 real hosts",

@@ -72,8 +72,8 @@ async fn poll_until(port: u16, path: &str, accepts: impl Fn(&serde_json::Value) 
     let started = Instant::now();
     while started.elapsed() < TIMEOUT {
         if let Ok(mut connection) = Connection::open(port).await {
-            let bytes = nomadd_tests::load::http::encode_request("GET", path, b"");
-            while let Ok(reply) = connection.send(&bytes).await {
+            let request = nomadd_tests::load::http::encode_request("GET", path, b"");
+            while let Ok(reply) = connection.send(&request).await {
                 if reply.status == 200 && accepts(&reply.json()) {
                     return;
                 }

@@ -17,17 +17,17 @@ const WARMUP_JOBS: usize = 20;
 /// Latency from PUT /v1/jobs to the running process, and to `running` in the API.
 pub async fn raw_exec_latency() {
     let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARMUP_JOBS);
-    let (process, api) = measure_driver("raw_exec").await;
-    print_latency_rows("PUT /v1/jobs to the task's process running", &process, 15.0, &load);
-    print_latency_rows("PUT /v1/jobs to the API reporting running", &api, 40.0, &load);
+    let (process_latencies, api_latencies) = measure_driver("raw_exec").await;
+    print_latency_rows("PUT /v1/jobs to the task's process running", &process_latencies, 15.0, &load);
+    print_latency_rows("PUT /v1/jobs to the API reporting running", &api_latencies, 40.0, &load);
 }
 
 /// The same for the exec driver.
 pub async fn exec_latency() {
     let load =
         format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARMUP_JOBS);
-    let (process, _) = measure_driver("exec").await;
-    print_latency_rows("PUT /v1/jobs to the process of an exec task running", &process, 60.0, &load);
+    let (process_latencies, _) = measure_driver("exec").await;
+    print_latency_rows("PUT /v1/jobs to the process of an exec task running", &process_latencies, 60.0, &load);
 }
 
 /// Each job's milliseconds until its process ran, and until the API reported it.
@@ -42,7 +42,7 @@ async fn measure_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
     assert!(mkfifo.is_ok_and(|status| status.success()), "mkfifo failed");
     let mut start_pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&pipe_path).expect("the pipe opens");
     let mut connection = Connection::open(agent.port).await.expect("a connection");
-    let (mut process, mut api) = (Vec::new(), Vec::new());
+    let (mut process_latencies, mut api_latencies) = (Vec::new(), Vec::new());
     for number in 0..JOBS {
         let name = format!("quick-{number}");
         let path_in_task = if driver == "exec" { "/pipes/started".into() } else { pipe_path.display().to_string() };
@@ -53,9 +53,9 @@ async fn measure_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
             group["Volumes"] = json!({"p": {"Name": "p", "Type": "host", "Source": "pipes"}});
             group["Tasks"][0]["VolumeMounts"] = json!([{"Volume": "p", "Destination": "/pipes"}]);
         }
-        let body = encode_request("PUT", "/v1/jobs", job.to_string().as_bytes());
+        let request = encode_request("PUT", "/v1/jobs", job.to_string().as_bytes());
         let start = Instant::now();
-        let reply = connection.send(&body).await.expect("a response");
+        let reply = connection.send(&request).await.expect("a response");
         assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
         let mut watch_connection = Connection::open(agent.port).await.expect("a connection");
         let process_latency = async {
@@ -69,13 +69,13 @@ async fn measure_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
         };
         let (process_latency, api_latency) = tokio::join!(process_latency, api_latency);
         if number >= WARMUP_JOBS {
-            process.push(process_latency);
-            api.push(api_latency);
+            process_latencies.push(process_latency);
+            api_latencies.push(api_latency);
         }
         let purge = encode_request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
         connection.send(&purge).await.expect("a response");
     }
-    (process, api)
+    (process_latencies, api_latencies)
 }
 
 /// One batch job of 200 short tasks.
@@ -118,8 +118,8 @@ async fn watch_until(connection: &mut Connection, path: &str, accepts: impl Fn(&
     panic!("{path}: the expected state was not reached");
 }
 
-pub fn shell_job(name: &str, kind: &str, count: usize, script: &str) -> Value {
-    json!({"Job": {"ID": name, "Name": name, "Type": kind, "Datacenters": ["*"], "TaskGroups": [{
+pub fn shell_job(name: &str, job_type: &str, count: usize, script: &str) -> Value {
+    json!({"Job": {"ID": name, "Name": name, "Type": job_type, "Datacenters": ["*"], "TaskGroups": [{
         "Name": "g", "Count": count, "EphemeralDisk": {"SizeMB": 10}, "Tasks": [{
             "Name": "t", "Driver": "raw_exec", "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 5}, "Config": {"command": "/bin/sh", "args": ["-c", script]},
             "Resources": {"CPU": 10, "MemoryMB": 16}}]}]}})

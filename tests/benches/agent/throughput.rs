@@ -41,15 +41,15 @@ pub async fn read_throughput() {
 
 /// Reads for one round. Returns the requests per second, and the connections for reuse.
 pub async fn measure_reads(connections: Vec<Connection>, path: &str, token: &str) -> (f64, Vec<Connection>) {
-    let bytes: Arc<[u8]> = encode_request_with_token(token, "GET", path, b"").into();
+    let request: Arc<[u8]> = encode_request_with_token(token, "GET", path, b"").into();
     let started = Instant::now();
     let mut tasks = Vec::new();
     for mut connection in connections {
-        let bytes = bytes.clone();
+        let request = request.clone();
         tasks.push(tokio::spawn(async move {
             let mut completed = 0_usize;
             while started.elapsed() < ROUND_DURATION {
-                let reply = connection.send(&bytes).await.expect("a response");
+                let reply = connection.send(&request).await.expect("a response");
                 assert_eq!(reply.status, 200);
                 completed += 1;
             }

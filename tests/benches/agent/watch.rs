@@ -32,7 +32,7 @@ pub async fn distinct_job_watchers() {
     let rss_before = rss_megabytes(agent.pid());
     let watchers = open_watchers(agent.port, job_path).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let cost = (rss_megabytes(agent.pid()) - rss_before).max(0.0) * 1e6 / WATCHERS as f64 / 1024.0;
+    let kib_per_watcher = (rss_megabytes(agent.pid()) - rss_before).max(0.0) * 1e6 / WATCHERS as f64 / 1024.0;
     drop(watchers);
     tokio::time::sleep(Duration::from_secs(3)).await;
     // Each round is compared with a round without watchers before and after it, because more jobs make writes slower.
@@ -50,7 +50,7 @@ pub async fn distinct_job_watchers() {
     }
     let load = "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
     print_row("write rate with 10,000 blocking queries", "% of without", Better::Higher, &ratios, 95.0, load);
-    print_row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &[cost], 8.0, load);
+    print_row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &[kib_per_watcher], 8.0, load);
 }
 
 /// 10,000 queries on one list of 100 jobs: time and agent CPU from one write to the last response.
@@ -58,10 +58,10 @@ pub async fn list_watchers() {
     let agent = Agent::start(&[], &format!("{DURABLE_CONFIG}{NO_CONNECTION_LIMIT}")).await;
     agent.wait_until_node_ready().await;
     register_jobs(agent.port, 8, 100, "listed").await;
-    let (mut times, mut costs) = (Vec::new(), Vec::new());
+    let (mut times, mut cpu_micros_per_response) = (Vec::new(), Vec::new());
     for round in 0..3 {
         let watchers = open_watchers(agent.port, |_| "/v1/jobs".to_owned()).await;
-        let (cpu, started) = (cpu_nanoseconds(agent.pid()), Instant::now());
+        let (cpu_before, started) = (cpu_nanoseconds(agent.pid()), Instant::now());
         register_jobs(agent.port, 1, 1, &format!("change{round}")).await;
         for mut socket in watchers {
             let mut status_line = [0; 16];
@@ -69,11 +69,18 @@ pub async fn list_watchers() {
             assert_eq!(&status_line[..12], b"HTTP/1.1 200");
         }
         times.push(started.elapsed().as_secs_f64() * 1e3);
-        costs.push((cpu_nanoseconds(agent.pid()) - cpu) as f64 / 1e3 / WATCHERS as f64);
+        cpu_micros_per_response.push((cpu_nanoseconds(agent.pid()) - cpu_before) as f64 / 1e3 / WATCHERS as f64);
     }
     let load = "10,000 connections wait for /v1/jobs with 100 jobs, one job is registered";
     print_row("10,000 watchers of one list: change to last response", "ms", Better::Lower, &times, 2000.0, load);
-    print_row("10,000 watchers of one list: CPU of the agent per response", "µs", Better::Lower, &costs, 100.0, load);
+    print_row(
+        "10,000 watchers of one list: CPU of the agent per response",
+        "µs",
+        Better::Lower,
+        &cpu_micros_per_response,
+        100.0,
+        load,
+    );
 }
 
 async fn write_rate(port: u16, prefix: &str) -> f64 {

@@ -43,7 +43,7 @@ pub fn create(store: &mut Store<'_>, request: wire::CreateVolumeRequest) -> RpcR
         store.add_volume(&id, Volume { capacity, topology, ..Volume::default() })?;
     }
     let volume =
-        wire::Volume { content_source: request.volume_content_source, ..describe_volume(&id, store.volume(&id)?) };
+        wire::Volume { content_source: request.volume_content_source, ..to_wire_volume(&id, store.volume(&id)?) };
     Ok(wire::CreateVolumeResponse { volume: Some(volume) })
 }
 
@@ -106,7 +106,7 @@ pub fn validate(store: &mut Store<'_>, request: wire::ValidateRequest) -> RpcRes
 
 pub fn list(store: &mut Store<'_>, request: wire::ListVolumesRequest) -> RpcResult<wire::ListVolumesResponse> {
     let entries = store.state.volumes.iter().map(|(id, volume)| wire::VolumeEntry {
-        volume: Some(describe_volume(id, volume)),
+        volume: Some(to_wire_volume(id, volume)),
         status: Some(wire::VolumeStatus { published_node_ids: volume.attachments.keys().cloned().collect() }),
     });
     let (entries, next_token) = paginate(entries.collect(), &request.starting_token, request.max_entries)?;
@@ -130,7 +130,7 @@ pub fn create_snapshot(store: &mut Store<'_>, request: wire::CreateSnapshotReque
     store.options.authenticate(&request.secrets)?;
     let id = format!("snap-{}", request.name);
     match store.state.snapshots.get(&id) {
-        Some(existing) if existing.source == source => return Ok(describe_snapshot(&id, existing)),
+        Some(existing) if existing.source == source => return Ok(to_wire_snapshot(&id, existing)),
         Some(_) => return Err(Status::already_exists(format!("{id} is a snapshot of another volume"))),
         None => {}
     }
@@ -138,7 +138,7 @@ pub fn create_snapshot(store: &mut Store<'_>, request: wire::CreateSnapshotReque
     copy_tree(&store.volume_path(&source), &store.snapshot_path(&id))?;
     let created = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
     let snapshot = Snapshot { source, size, created };
-    let entry = describe_snapshot(&id, &snapshot);
+    let entry = to_wire_snapshot(&id, &snapshot);
     store.state.snapshots.insert(id, snapshot);
     Ok(entry)
 }
@@ -161,7 +161,7 @@ pub fn list_snapshots(
         .filter(|(id, candidate)| {
             matches(&request.snapshot_id, id) && matches(&request.source_volume_id, &candidate.source)
         })
-        .map(|(id, snapshot)| describe_snapshot(id, snapshot));
+        .map(|(id, snapshot)| to_wire_snapshot(id, snapshot));
     let (entries, next_token) = paginate(entries.collect(), &request.starting_token, request.max_entries)?;
     Ok(wire::ListSnapshotsResponse { entries, next_token })
 }
@@ -173,12 +173,12 @@ fn unsupported_reason(capabilities: &[wire::VolumeCapability]) -> Option<&'stati
         .then_some("only file systems are supported, not block devices")
 }
 
-fn describe_volume(id: &str, volume: &Volume) -> wire::Volume {
+fn to_wire_volume(id: &str, volume: &Volume) -> wire::Volume {
     let accessible_topology = volume.topology.iter().map(|segments| Topology { segments: segments.clone() }).collect();
     wire::Volume { capacity_bytes: volume.capacity, volume_id: id.to_owned(), accessible_topology, ..<_>::default() }
 }
 
-fn describe_snapshot(id: &str, snapshot: &Snapshot) -> wire::SnapshotEntry {
+fn to_wire_snapshot(id: &str, snapshot: &Snapshot) -> wire::SnapshotEntry {
     let snapshot = wire::Snapshot {
         size_bytes: snapshot.size,
         snapshot_id: id.to_owned(),

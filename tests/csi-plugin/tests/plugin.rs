@@ -39,8 +39,8 @@ impl TestNode {
         self.root.path().canonicalize().unwrap().join(name)
     }
 
-    async fn start(&mut self, socket: PathBuf, arguments: &[&str]) -> CsiClient {
-        self.stop();
+    async fn start_process(&mut self, socket: PathBuf, arguments: &[&str]) -> CsiClient {
+        self.kill_plugin();
         fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_nomadd-csi-plugin"));
         command.arg("--root").arg(self.path("provider")).arg("--endpoint").arg(&socket).args(arguments);
@@ -53,12 +53,12 @@ impl TestNode {
     /// Starts the plugin, at a path that is too long for a socket address, and registers it.
     async fn start_plugin(&mut self) {
         let arguments = ["--secret", "key=hunter2", "--topology", "zone=a"];
-        let client = self.start(self.path(&"long/".repeat(30)).join("csi.sock"), &arguments).await;
+        let client = self.start_process(self.path(&"long/".repeat(30)).join("csi.sock"), &arguments).await;
         let info = CSIInfo { plugin_id: "p".into(), ..fingerprint(&client, PluginKind::Monolith, None).await.unwrap() };
         self.plugins.insert("p", Plugin { client, info, base_dir: self.path("csi/node/p"), generation: 0 });
     }
 
-    fn stop(&mut self) {
+    fn kill_plugin(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().unwrap();
             process.wait().unwrap();
@@ -66,11 +66,11 @@ impl TestNode {
     }
 
     /// Opens a new publisher, as an agent restart does.
-    async fn publisher(&self) -> Arc<Publisher> {
+    async fn open_publisher(&self) -> Arc<Publisher> {
         Publisher::open(self.path("csi"), Arc::clone(&self.plugins), Tasks::new()).await.unwrap()
     }
 
-    async fn create(&self, volume: CSIVolume) -> CSIVolume {
+    async fn create_volume(&self, volume: CSIVolume) -> CSIVolume {
         CSIVolume { external_id: controller::create(&self.plugins, &volume).await.unwrap().external_id, ..volume }
     }
 
@@ -95,7 +95,7 @@ impl TestNode {
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        self.stop();
+        self.kill_plugin();
         self.mounts().iter().rev().for_each(|path| drop(mount::unmount(path)));
     }
 }
@@ -128,7 +128,7 @@ fn volume(id: &str) -> CSIVolume {
 async fn volume_is_unstaged_after_its_last_user_even_across_an_agent_restart() {
     let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
-    let (volume, publisher) = (node.create(volume("a/b")).await, node.publisher().await);
+    let (volume, publisher) = (node.create_volume(volume("a/b")).await, node.open_publisher().await);
     let first = publisher.publish(node.claim(ALLOC_A, &volume).await).await.unwrap();
     let second = publisher.publish(node.claim(ALLOC_B, &volume).await).await.unwrap();
     fs::write(first.join("file"), "kept").unwrap();
@@ -136,7 +136,7 @@ async fn volume_is_unstaged_after_its_last_user_even_across_an_agent_restart() {
         assert!(!fs::read_to_string(record.unwrap().path()).unwrap().contains("hunter2"));
     }
 
-    let publisher = node.publisher().await;
+    let publisher = node.open_publisher().await;
     assert_eq!(publisher.restore(ALLOC_A, "data").await.unwrap(), Some(first));
     publisher.expand(ALLOC_A, &volume, &usage()).await.unwrap();
     assert_eq!(node.call_count("NodeExpandVolume"), 1);
@@ -145,34 +145,34 @@ async fn volume_is_unstaged_after_its_last_user_even_across_an_agent_restart() {
     assert_eq!(fs::read_to_string(second.join("file")).unwrap(), "kept");
     publisher.unpublish_volume(ALLOC_B, &volume).await.unwrap();
     assert_eq!((node.call_count("NodeUnstageVolume"), node.mounts()), (1, vec![]));
-    assert!(!node.publisher().await.has_volumes("p"));
+    assert!(!node.open_publisher().await.has_volumes("p"));
 }
 
 #[tokio::test]
 async fn every_step_resumes_after_a_crash_of_the_plugin_and_the_agent() {
     let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
-    let volume = node.create(volume("v")).await;
+    let volume = node.create_volume(volume("v")).await;
     let mut expected = String::new();
     for fault in ["crash", "crash-after"] {
         let claim = node.claim(ALLOC_A, &volume).await;
         for call in ["NodeStageVolume", "NodePublishVolume"] {
             node.inject_fault(call, fault);
-            let error = node.publisher().await.publish(claim.clone()).await.unwrap_err();
+            let error = node.open_publisher().await.publish(claim.clone()).await.unwrap_err();
             assert!(error.is_transient(), "{error}");
-            assert_eq!(node.publisher().await.restore(ALLOC_A, "data").await.unwrap(), None);
+            assert_eq!(node.open_publisher().await.restore(ALLOC_A, "data").await.unwrap(), None);
             node.start_plugin().await;
         }
-        let file = node.publisher().await.publish(claim).await.unwrap().join("file");
+        let file = node.open_publisher().await.publish(claim).await.unwrap().join("file");
         assert_eq!((fs::read_to_string(&file).unwrap_or_default(), node.mounts().len()), (expected, 2));
         expected = fault.to_owned();
         fs::write(file, fault).unwrap();
         for call in ["NodeUnpublishVolume", "NodeUnstageVolume"] {
             node.inject_fault(call, fault);
-            assert!(node.publisher().await.unpublish(ALLOC_A).await.unwrap_err().is_transient());
+            assert!(node.open_publisher().await.unpublish(ALLOC_A).await.unwrap_err().is_transient());
             node.start_plugin().await;
         }
-        node.publisher().await.unpublish(ALLOC_A).await.unwrap();
+        node.open_publisher().await.unpublish(ALLOC_A).await.unwrap();
         assert_eq!(node.mounts(), [] as [PathBuf; 0]);
     }
 }
@@ -181,7 +181,7 @@ async fn every_step_resumes_after_a_crash_of_the_plugin_and_the_agent() {
 async fn an_unpublish_does_not_overtake_a_cancelled_publish() {
     let Some(mut node) = TestNode::new() else { return };
     node.start_plugin().await;
-    let (volume, publisher) = (node.create(volume("v")).await, node.publisher().await);
+    let (volume, publisher) = (node.create_volume(volume("v")).await, node.open_publisher().await);
     node.inject_fault("NodePublishVolume", "hang");
     let claim = node.claim(ALLOC_A, &volume).await;
     tokio::select! {
@@ -198,7 +198,7 @@ async fn an_unpublish_does_not_overtake_a_cancelled_publish() {
 #[tokio::test]
 async fn hanging_call_times_out() {
     let Some(mut node) = TestNode::new() else { return };
-    let client = node.start(node.path("csi.sock"), &[]).await.with_timeout(Duration::from_millis(100));
+    let client = node.start_process(node.path("csi.sock"), &[]).await.with_timeout(Duration::from_millis(100));
     node.inject_fault("Probe", "hang");
     let error = fingerprint(&client, PluginKind::Node, None).await.unwrap_err();
     assert_eq!(error.to_string(), "Probe failed (DeadlineExceeded): the plugin did not respond within 100ms");
@@ -212,7 +212,7 @@ async fn the_controller_snapshots_clones_expands_and_deletes() {
     let denied = controller::create(plugins, &CSIVolume { secrets: <_>::default(), ..volume("v") }).await.unwrap_err();
     assert!(!denied.is_transient() && denied.to_string().contains("Unauthenticated"), "{denied}");
     assert_eq!(controller::create(plugins, &volume("v")).await.unwrap().topologies[0].segments["zone"], "a");
-    let source = node.create(volume("v")).await;
+    let source = node.create_volume(volume("v")).await;
     controller::validate(plugins, &source).await.unwrap();
     let mut block = source.clone();
     block.requested_capabilities[0].attachment_mode = "block-device".into();
@@ -223,7 +223,7 @@ async fn the_controller_snapshots_clones_expands_and_deletes() {
     let mut snapshot =
         CSISnapshot { name: "s".into(), plugin_id: "p".into(), secrets, external_source_volume_id, ..<_>::default() };
     snapshot.id = controller::create_snapshot(plugins, snapshot.clone()).await.unwrap().snapshots.remove(0).id;
-    node.create(CSIVolume { snapshot_id: snapshot.id.clone(), ..volume("copy") }).await;
+    node.create_volume(CSIVolume { snapshot_id: snapshot.id.clone(), ..volume("copy") }).await;
     assert_eq!(fs::read_to_string(node.path("provider/volumes/vol-copy/file")).unwrap(), "kept");
     let snapshots = async || controller::list_snapshots(plugins, "p", &source.secrets, 0, String::new()).await;
     assert_eq!(snapshots().await.unwrap().snapshots.len(), 1);
@@ -263,7 +263,7 @@ async fn the_plugin_passes_csi_sanity() {
         return nomadd_testkit::skip("csi-sanity is not installed");
     };
     let Some(mut node) = TestNode::new() else { return };
-    node.start(node.path("csi.sock"), &["--topology", "zone=a"]).await;
+    node.start_process(node.path("csi.sock"), &["--topology", "zone=a"]).await;
     let flags = [("endpoint", "csi.sock"), ("mountdir", "mount"), ("stagingdir", "staging")];
     let flags = flags.map(|(flag, name)| format!("--csi.{flag}={}", node.path(name).display()));
     let output = Command::new(sanity).args(flags).arg("--ginkgo.no-color").output().unwrap();

@@ -36,10 +36,10 @@ pub fn snapshot(data: &[u8]) -> bool {
     let mut repaired = data.to_vec();
     fix_checksums::frames(&mut repaired);
     let Ok(state) = stored::read(repaired.as_slice()) else { return false };
-    let first = serialize_state(&state);
-    let round_tripped = stored::read(first.as_slice());
+    let serialized = serialize_state(&state);
+    let round_tripped = stored::read(serialized.as_slice());
     let round_tripped = round_tripped.unwrap_or_else(|error| panic!("cannot read a written snapshot: {error}"));
-    assert_eq!(first, serialize_state(&round_tripped), "restore(snapshot(s)) = s");
+    assert_eq!(serialized, serialize_state(&round_tripped), "restore(snapshot(s)) = s");
     true
 }
 

@@ -139,9 +139,9 @@ impl Host {
         let shell = &mut self.shell.lock().expect("the lock is not poisoned").1;
         loop {
             let mut output_line = String::new();
-            let read = shell.read_line(&mut output_line).expect("init's output is readable");
+            let bytes_read = shell.read_line(&mut output_line).expect("init's output is readable");
             let init_log = || std::fs::read_to_string(self.directory.join("init.log")).unwrap_or_default();
-            assert!(read > 0, "host {} exited during {line:?}: {}", self.name, init_log());
+            assert!(bytes_read > 0, "host {} exited during {line:?}: {}", self.name, init_log());
             match output_line.strip_prefix("@end ") {
                 Some(code) => {
                     assert!(code.trim() == "0", "{line:?} on host {} exited with {code}: {}", self.name, init_log());
@@ -263,18 +263,18 @@ impl Host {
     }
 
     /// Drops incoming packets that match an nft expression: `ip saddr 10.77.0.2`, `meta l4proto udp`.
-    pub fn drop_incoming(&self, packets: &str) {
-        self.add_drop_rule("in", packets);
+    pub fn drop_incoming(&self, match_expr: &str) {
+        self.add_drop_rule("in", match_expr);
     }
     /// Drops outgoing packets that match.
-    pub fn drop_outgoing(&self, packets: &str) {
-        self.add_drop_rule("out", packets);
+    pub fn drop_outgoing(&self, match_expr: &str) {
+        self.add_drop_rule("out", match_expr);
     }
-    fn add_drop_rule(&self, direction: &str, packets: &str) {
-        let (hook, link) = if direction == "in" { ("input", "iif") } else { ("output", "oif") };
+    fn add_drop_rule(&self, direction: &str, match_expr: &str) {
+        let (hook, interface_match) = if direction == "in" { ("input", "iif") } else { ("output", "oif") };
         self.sh("nft add table inet cut");
         self.sh(&format!("nft 'add chain inet cut {direction} {{ type filter hook {hook} priority 0; }}'"));
-        self.sh(&format!("nft 'add rule inet cut {direction} {link} eth0 {packets} drop'"));
+        self.sh(&format!("nft 'add rule inet cut {direction} {interface_match} eth0 {match_expr} drop'"));
     }
     /// Removes all packet filter rules.
     pub fn heal(&self) {

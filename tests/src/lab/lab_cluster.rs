@@ -41,17 +41,18 @@ impl LabCluster {
         let clients: Vec<Host> = (1..=clients).map(|number| lab.add_host(&format!("c{number}"))).collect();
         let addresses: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.address())).collect();
         let addresses = addresses.join(", ");
-        let join = format!("  server_join {{\n    retry_join = [{addresses}]\n    retry_interval = \"1s\"\n  }}\n");
+        let join_block =
+            format!("  server_join {{\n    retry_join = [{addresses}]\n    retry_interval = \"1s\"\n  }}\n");
         for server in &servers {
             prepare(server);
-            server.write_file("agent.hcl", &server_config(server.name(), servers.len(), &join, ""));
+            server.write_file("agent.hcl", &server_config(server.name(), servers.len(), &join_block, ""));
         }
         for client in &clients {
-            let block = format!(
+            let config = format!(
                 "name = \"{}\"\n{CLIENT_CONFIG}client {{\n  enabled = true\n  servers = [{addresses}]\n}}\n",
                 client.name()
             );
-            client.write_file("agent.hcl", &block);
+            client.write_file("agent.hcl", &config);
         }
         let cluster = Self { servers, clients, lab };
         cluster.hosts().for_each(Self::start_agent);
@@ -170,8 +171,8 @@ impl LabCluster {
         .await;
     }
     /// A job whose tasks record their start and then run `script`.
-    pub fn job(&self, name: &str, kind: &str, count: usize, script: &str) -> Value {
-        job(&self.lab.id(), name, kind, count, script)
+    pub fn job(&self, name: &str, job_type: &str, count: usize, script: &str) -> Value {
+        job(&self.lab.id(), name, job_type, count, script)
     }
     /// Waits until exactly `count` allocations of a service run, according to every server and to the process table.
     pub async fn wait_for_running(&self, name: &str, count: usize) {
@@ -213,10 +214,10 @@ pub(super) fn json_string(value: &Value) -> String {
 }
 
 /// A raw_exec job; every start appends a line in the shared directory.
-pub(super) fn job(lab_id: &str, name: &str, kind: &str, count: usize, script: &str) -> Value {
+pub(super) fn job(lab_id: &str, name: &str, job_type: &str, count: usize, script: &str) -> Value {
     let line = format!("echo \"$NOMAD_ALLOC_ID $NOMAD_ALLOC_NAME $(hostname)\" >>/tmp/shared/starts; {script}");
     json!({ "Job": {
-        "ID": name, "Name": name, "Type": kind, "Datacenters": ["*"],
+        "ID": name, "Name": name, "Type": job_type, "Datacenters": ["*"],
         "TaskGroups": [{
             "Name": "g", "Count": count,
             "Spreads": [{ "Attribute": "${node.unique.name}", "Weight": 50 }],

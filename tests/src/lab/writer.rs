@@ -59,10 +59,10 @@ impl Writer {
         worker: usize,
         sequence: Arc<AtomicU64>,
         log: Arc<Mutex<WriteLog>>,
-        stop: Arc<AtomicBool>,
+        stopped: Arc<AtomicBool>,
     ) {
         let mut server_index = worker;
-        while !stop.load(Ordering::Relaxed) {
+        while !stopped.load(Ordering::Relaxed) {
             let number = sequence.fetch_add(1, Ordering::Relaxed) + 1;
             let (kind, request) = next_write(&lab_id, number, worker);
             let response = tokio::time::timeout(
@@ -94,11 +94,11 @@ impl Writer {
         }
     }
 
-    fn with_log<T>(&self, check: impl FnOnce(&WriteLog) -> T) -> T {
-        check(&self.log.lock().expect("the lock is not poisoned"))
+    fn with_log<T>(&self, read: impl FnOnce(&WriteLog) -> T) -> T {
+        read(&self.log.lock().expect("the lock is not poisoned"))
     }
     /// The number of acknowledged writes.
-    pub fn count(&self) -> usize {
+    pub fn acknowledged_count(&self) -> usize {
         self.with_log(|log| log.namespaces.len() + log.jobs.len())
     }
     /// The failed writes, with their errors.
@@ -107,9 +107,13 @@ impl Writer {
     }
     /// Waits for another acknowledgement, which shows that the cluster accepts writes.
     pub async fn until_acknowledged(&self) {
-        let (initial_count, initial_failures) = (self.count(), self.failures().len());
+        let (initial_count, initial_failures) = (self.acknowledged_count(), self.failures().len());
         until("a write is acknowledged", || async {
-            if self.count() > initial_count + 3 { Ok(()) } else { Err(self.failures().split_off(initial_failures)) }
+            if self.acknowledged_count() > initial_count + 3 {
+                Ok(())
+            } else {
+                Err(self.failures().split_off(initial_failures))
+            }
         })
         .await;
     }
@@ -160,7 +164,7 @@ impl Writer {
             task.await.expect("the writer exits cleanly");
         }
         self.verify(cluster).await;
-        (self.count(), self.failures())
+        (self.acknowledged_count(), self.failures())
     }
 }
 

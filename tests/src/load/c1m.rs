@@ -93,31 +93,32 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
     );
     let mut cluster = Cluster::form(3, 0).await;
     let leader = cluster.leader().await;
-    let rpc: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
-    let nodes = SimulatedNodes::start(scale.nodes, &rpc);
-    let started_at = Instant::now();
+    let rpc_addresses: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
+    let nodes = SimulatedNodes::start(scale.nodes, &rpc_addresses);
+    let subscribe_started_at = Instant::now();
     let subscribed = nodes.wait_for_count("subscribed", scale.nodes as u64, scale.timeout).await;
     assert!(subscribed, "the nodes are not registered in time: {}", nodes.counts());
     report(&format!(
         "{} simulated nodes registered and subscribed in {:.1} s; they share connections and do not gossip",
         scale.nodes,
-        started_at.elapsed().as_secs_f64()
+        subscribe_started_at.elapsed().as_secs_f64()
     ));
 
     let pids: Vec<u32> = cluster.servers.iter().map(Agent::pid).collect();
     let before: Vec<ProcessUsage> = pids.iter().chain([&nodes.pid()]).map(|pid| ProcessUsage::sample(*pid)).collect();
-    let (term, syncs) = (term(&cluster.servers[leader]).await, log_sync_counts(&cluster.servers).await);
-    let started = Instant::now();
+    let (initial_term, initial_sync_counts) =
+        (term(&cluster.servers[leader]).await, log_sync_counts(&cluster.servers).await);
+    let load_started_at = Instant::now();
     let registration =
         tokio::spawn(register_jobs(cluster.servers[leader].host.clone(), cluster.servers[leader].port, scale));
     let mut outcome = RunResult::default();
     let (mut last_counts, mut last_report, mut next_poll) = ((0, 0), 0.0, Duration::ZERO);
     let poll_interval = if expected > 20_000 { Duration::from_secs(1) } else { Duration::from_millis(100) };
     loop {
-        next_poll = (next_poll + poll_interval).max(started.elapsed());
-        tokio::time::sleep(next_poll.saturating_sub(started.elapsed())).await;
+        next_poll = (next_poll + poll_interval).max(load_started_at.elapsed());
+        tokio::time::sleep(next_poll.saturating_sub(load_started_at.elapsed())).await;
         let Ok((placed, running)) = allocation_counts(&cluster.servers[leader]).await else { continue };
-        let now = started.elapsed().as_secs_f64();
+        let now = load_started_at.elapsed().as_secs_f64();
         if outcome.placed_seconds == 0.0 && placed >= expected {
             outcome.placed_seconds = now;
         }
@@ -133,7 +134,7 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
             ));
             (last_counts, last_report) = ((placed, running), now);
         }
-        if running >= expected || started.elapsed() > scale.timeout {
+        if running >= expected || load_started_at.elapsed() > scale.timeout {
             outcome.allocations = running;
             outcome.seconds = now;
             break;
@@ -168,17 +169,17 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
     }
     let total_cpu: u64 = costs.iter().map(ProcessUsage::cpu_nanoseconds).sum();
     report(&format!("all processes: {:.1} CPU-µs per allocation", total_cpu as f64 / 1e3 / allocation_count as f64));
-    let largest = costs[..3].iter().map(|cost| cost.resident_bytes).max().unwrap_or(0);
-    outcome.rss_bytes_per_allocation = largest as f64 / allocation_count as f64;
-    let leader_now = cluster.leader().await;
-    outcome.elections = self::term(&cluster.servers[leader_now]).await.saturating_sub(term);
-    let synced: Vec<String> = log_sync_counts(&cluster.servers)
+    let max_rss_growth = costs[..3].iter().map(|cost| cost.resident_bytes).max().unwrap_or(0);
+    outcome.rss_bytes_per_allocation = max_rss_growth as f64 / allocation_count as f64;
+    let current_leader = cluster.leader().await;
+    outcome.elections = term(&cluster.servers[current_leader]).await.saturating_sub(initial_term);
+    let sync_deltas: Vec<String> = log_sync_counts(&cluster.servers)
         .await
         .iter()
-        .zip(&syncs)
+        .zip(&initial_sync_counts)
         .map(|(now, earlier)| (now - earlier).to_string())
         .collect();
-    report(&format!("fdatasyncs of the log: {}; elections: {}", synced.join(", "), outcome.elections));
+    report(&format!("fdatasyncs of the log: {}; elections: {}", sync_deltas.join(", "), outcome.elections));
     report(&format!("simulated nodes: {}", nodes.counts()));
 
     outcome.running_before_kill = running_per_server(&cluster, outcome.allocations, scale.timeout).await;
@@ -234,17 +235,17 @@ async fn until_idle(nodes: &SimulatedNodes, pids: &[u32], timeout: Duration) {
 
 /// Kills a follower and measures how long it takes to recover all allocations.
 async fn measure_follower_restart(server: &mut Agent, report: impl Fn(&str)) {
-    let previous = allocation_counts(server).await.map_or(0, |(_, running)| running);
+    let running_before = allocation_counts(server).await.map_or(0, |(_, running)| running);
     server.kill();
     let started_at = Instant::now();
     server.spawn();
-    while !matches!(allocation_counts(server).await, Ok((_, running)) if running >= previous)
+    while !matches!(allocation_counts(server).await, Ok((_, running)) if running >= running_before)
         && started_at.elapsed() < Duration::from_secs(120)
     {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     report(&format!(
-        "one server, killed and restarted, has all {previous} after {:.1} s",
+        "one server, killed and restarted, has all {running_before} after {:.1} s",
         started_at.elapsed().as_secs_f64()
     ));
 }
@@ -272,10 +273,10 @@ async fn measure_snapshot(server: &Agent, report: impl Fn(&str)) {
 /// Reads in a loop and records the longest latency, until a read fails.
 async fn read_loop(host: String, port: u16) -> Option<()> {
     let mut connection = Connection::open_at(&host, port).await.ok()?;
-    let bytes = encode_request("GET", "/v1/job/c1m-0?stale=true", b"");
+    let request = encode_request("GET", "/v1/job/c1m-0?stale=true", b"");
     loop {
         let sent_at = Instant::now();
-        connection.send(&bytes).await.ok()?;
+        connection.send(&request).await.ok()?;
         MAX_READ_MICROS.fetch_max(sent_at.elapsed().as_micros() as usize, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -297,9 +298,9 @@ async fn register_jobs(host: String, port: u16, scale: Scale) -> Result<(), Stri
                 if number >= scale.jobs {
                     return Ok(());
                 }
-                let bytes = encode_request("PUT", "/v1/jobs", job(number, scale.count).to_string().as_bytes());
+                let request = encode_request("PUT", "/v1/jobs", job(number, scale.count).to_string().as_bytes());
                 loop {
-                    let reply = connection.send(&bytes).await.map_err(|error| error.to_string())?;
+                    let reply = connection.send(&request).await.map_err(|error| error.to_string())?;
                     if reply.status == 200 {
                         break;
                     }
@@ -344,21 +345,21 @@ async fn allocation_counts(server: &Agent) -> Result<(usize, usize), String> {
 /// Polls each server's running allocations until all have the expected number or the timeout expires.
 async fn running_per_server(cluster: &Cluster, expected: usize, timeout: Duration) -> Vec<usize> {
     let started_at = Instant::now();
-    let mut found = vec![0; cluster.servers.len()];
+    let mut counts = vec![0; cluster.servers.len()];
     while started_at.elapsed() < timeout {
         for (index, server) in cluster.servers.iter().enumerate() {
-            if found[index] < expected
+            if counts[index] < expected
                 && let Ok((_, running)) = allocation_counts(server).await
             {
-                found[index] = running;
+                counts[index] = running;
             }
         }
-        if found.iter().all(|count| *count >= expected) {
+        if counts.iter().all(|count| *count >= expected) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    found
+    counts
 }
 
 /// The Raft term.

@@ -34,9 +34,9 @@ pub struct SimulatedNode {
     servers: Arc<dyn Connection>,
     counts: Arc<Counts>,
     runtime: Runtime,
-    registrations: watch::Sender<u64>,
+    registration_count: watch::Sender<u64>,
     state: Mutex<NodeState>,
-    changed: Notify,
+    updates_queued: Notify,
 }
 
 #[derive(Default)]
@@ -62,9 +62,9 @@ impl SimulatedNode {
             servers,
             counts,
             runtime,
-            registrations: watch::Sender::new(0),
+            registration_count: watch::Sender::new(0),
             state: Mutex::default(),
-            changed: Notify::new(),
+            updates_queued: Notify::new(),
         })
     }
 
@@ -139,7 +139,7 @@ impl SimulatedNode {
                     continue;
                 }
             };
-            self.registrations.send_modify(|count| {
+            self.registration_count.send_modify(|count| {
                 if *count == 0 {
                     Counts::add(&self.counts.registered, 1);
                 }
@@ -162,7 +162,7 @@ impl SimulatedNode {
     }
 
     async fn until_registered(&self) {
-        let mut registered = self.registrations.subscribe();
+        let mut registered = self.registration_count.subscribe();
         // The sender lives as long as the node.
         let _ignored = registered.wait_for(|count| *count > 0).await;
     }
@@ -235,14 +235,14 @@ impl SimulatedNode {
         let count_after = state.allocations.len();
         drop(state);
         self.counts.assigned.fetch_add((count_after as u64).wrapping_sub(count_before as u64), Ordering::Relaxed);
-        self.changed.notify_one();
+        self.updates_queued.notify_one();
     }
 
     /// Sends allocation updates to the servers, one batch at a time.
     pub async fn send_updates(self: Arc<Self>) {
         self.until_registered().await;
         loop {
-            let changed = self.changed.notified();
+            let changed = self.updates_queued.notified();
             let updates: Vec<_> = {
                 let mut state = self.state();
                 let batch_size = state.pending_updates.len().min(MAX_BATCH_SIZE);

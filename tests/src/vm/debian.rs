@@ -39,9 +39,9 @@ const MEMORY_MIB: u32 = 1536;
 /// directory.
 pub fn debian_vm_config(files: &Path, work_dir: &Path) -> VmConfig {
     let kernel = Kernel::find();
-    let root = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
+    let root_image = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-root");
-    let status = Command::new(script).arg(&root).status().expect("the packaging script runs");
+    let status = Command::new(script).arg(&root_image).status().expect("the packaging script runs");
     assert!(status.success(), "the Debian image could not be fetched");
     let (steps_image, initrd) = (work_dir.join("steps.img"), work_dir.join("initrd"));
     let mut mkfs = Command::new("mke2fs");
@@ -58,7 +58,7 @@ pub fn debian_vm_config(files: &Path, work_dir: &Path) -> VmConfig {
         kernel_args: String::new(),
         memory_mib: MEMORY_MIB,
         disks: Vec::new(),
-        images: vec![root, steps_image],
+        images: vec![root_image, steps_image],
         processors: 2,
         reboot: OnReboot::Restart,
         port_forwards: Vec::new(),

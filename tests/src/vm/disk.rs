@@ -25,12 +25,12 @@ type Sector = Box<[u8; SECTOR_SIZE]>;
 pub(super) struct Storage {
     durable: BTreeMap<u64, Sector>,
     cached: BTreeMap<u64, Sector>,
-    sectors: u64,
-    flushes: u64,
+    sector_count: u64,
+    flush_count: u64,
     /// Incremented at each attach and power cut. A connection of an earlier generation is no longer served.
     pub(super) generation: u64,
     /// The seed of a power cut that is scheduled for the next flush.
-    scheduled_cut: Option<u64>,
+    scheduled_cut_seed: Option<u64>,
     /// The result of the last cut, until the disk is attached again.
     last_cut: Option<PowerCut>,
 }
@@ -71,9 +71,9 @@ impl Disk {
             let mut sector = Box::new([0; SECTOR_SIZE]);
             image.read_exact(&mut sector[..]).expect("a disk has whole sectors");
             if *sector != [0; SECTOR_SIZE] {
-                storage.durable.insert(storage.sectors, sector);
+                storage.durable.insert(storage.sector_count, sector);
             }
-            storage.sectors += 1;
+            storage.sector_count += 1;
         }
         Self(Arc::new(Mutex::new(storage)))
     }
@@ -86,7 +86,7 @@ impl Disk {
         let generation = {
             let mut storage = lock_storage(&storage);
             storage.generation += 1;
-            (storage.scheduled_cut, storage.last_cut) = (None, None);
+            (storage.scheduled_cut_seed, storage.last_cut) = (None, None);
             storage.generation
         };
         let socket = directory.join(format!("disk-{}", NEXT_SOCKET.fetch_add(1, Ordering::Relaxed)));
@@ -106,7 +106,7 @@ impl Disk {
     }
     /// Cuts the power at the next flush request, before it completes, which is the worst moment.
     pub fn cut_power_at_flush(&self, seed: u64) {
-        lock_storage(&self.0).scheduled_cut = Some(seed);
+        lock_storage(&self.0).scheduled_cut_seed = Some(seed);
     }
     /// The result of the cut, or `None` before it.
     pub fn last_power_cut(&self) -> Option<PowerCut> {
@@ -115,21 +115,21 @@ impl Disk {
 
     /// How often its cache was flushed.
     pub fn flush_count(&self) -> u64 {
-        lock_storage(&self.0).flushes
+        lock_storage(&self.0).flush_count
     }
 }
 
 impl Storage {
     /// Its size, in bytes.
     pub(super) fn size(&self) -> u64 {
-        self.sectors * SECTOR_SIZE as u64
+        self.sector_count * SECTOR_SIZE as u64
     }
     /// The sector numbers of a byte range, or `None` if it is unaligned or out of bounds.
     pub(super) fn range(&self, offset: u64, length: u32) -> Option<std::ops::Range<u64>> {
-        let sector = SECTOR_SIZE as u64;
+        let sector_size = SECTOR_SIZE as u64;
         let end = offset.checked_add(length.into())?;
-        let is_valid = offset.is_multiple_of(sector) && end.is_multiple_of(sector) && end <= self.size();
-        is_valid.then(|| offset / sector..end / sector)
+        let is_valid = offset.is_multiple_of(sector_size) && end.is_multiple_of(sector_size) && end <= self.size();
+        is_valid.then(|| offset / sector_size..end / sector_size)
     }
     pub(super) fn read(&self, sectors: std::ops::Range<u64>) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -148,10 +148,10 @@ impl Storage {
     }
     /// Flushes the cache, unless a power cut is scheduled.
     pub(super) fn flush(&mut self) {
-        if let Some(seed) = self.scheduled_cut.take() {
+        if let Some(seed) = self.scheduled_cut_seed.take() {
             return self.cut_power(seed);
         }
-        self.flushes += 1;
+        self.flush_count += 1;
         let mut cached = std::mem::take(&mut self.cached);
         self.durable.append(&mut cached);
     }

@@ -85,10 +85,10 @@ impl Initrd {
         let status = Command::new("strip").arg("-o").arg(stripped.path()).arg(from).status();
         assert!(status.expect("strip runs: install binutils").success(), "strip {}", from.display());
         self.add_file(path, &std::fs::read(stripped.path()).expect("the program is read"));
-        let linked = Command::new("ldd").arg(from).output().expect("ldd runs");
-        assert!(linked.status.success(), "ldd {}", from.display());
+        let ldd_output = Command::new("ldd").arg(from).output().expect("ldd runs");
+        assert!(ldd_output.status.success(), "ldd {}", from.display());
         // "libm.so.6 => /lib/x86_64-linux-gnu/libm.so.6 (0x…)", and the loader: "/lib64/ld-linux-x86-64.so.2 (0x…)"
-        let text = String::from_utf8_lossy(&linked.stdout);
+        let text = String::from_utf8_lossy(&ldd_output.stdout);
         for library in text.split_whitespace().filter(|word| word.starts_with('/')) {
             self.add_file(library.trim_start_matches('/'), &std::fs::read(library).expect("a library is read"));
         }

@@ -116,10 +116,10 @@ fn handshake(input: &mut impl Read, output: &mut impl Write, size: u64) -> io::R
                     &[&0_u16.to_be_bytes()[..], &size.to_be_bytes(), &TRANSMISSION_FLAGS.to_be_bytes()].concat(),
                 )?;
                 // The minimum, preferred and maximum request size.
-                let sector = (SECTOR_SIZE as u32).to_be_bytes();
+                let sector_size = (SECTOR_SIZE as u32).to_be_bytes();
                 reply(
                     REP_INFO,
-                    &[&3_u16.to_be_bytes()[..], &sector, &sector, &MAX_REQUEST_BYTES.to_be_bytes()].concat(),
+                    &[&3_u16.to_be_bytes()[..], &sector_size, &sector_size, &MAX_REQUEST_BYTES.to_be_bytes()].concat(),
                 )?;
                 reply(REP_ACK, &[])?;
                 return Ok(true);

@@ -92,23 +92,23 @@ async fn adopted_task_operations(lab: Lab) {
     let image = registry.push("eats:1", "", &[]);
     host.run(&["python3", "-c", MAKE_JAR_SCRIPT]).await.expect_ok();
     host.sh("mkfifo -m 666 /srv/never && truncate -s 1M /srv/disk.img").await;
-    let shell = json!({ "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
+    let shell_config = json!({ "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
     let container_config = json!({ "image": image, "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
     // keytool blocks forever reading a certificate from the FIFO.
-    let java = json!({ "jar_path": "/files/waits.jar", "args": ["-printcert", "-file", "/files/never"] });
+    let java_config = json!({ "jar_path": "/files/waits.jar", "args": ["-printcert", "-file", "/files/never"] });
     // The signal that each task is sent, and what it then prints.
     let mut tasks = vec![
-        ("raw_exec", shell.clone(), 32, "SIGUSR1", "signalled"),
-        ("exec", shell, 32, "SIGUSR1", "signalled"),
+        ("raw_exec", shell_config.clone(), 32, "SIGUSR1", "signalled"),
+        ("exec", shell_config, 32, "SIGUSR1", "signalled"),
         ("docker", container_config, 32, "SIGUSR1", "signalled"),
-        ("java", java, 300, "SIGQUIT", "Full thread dump"),
+        ("java", java_config, 300, "SIGQUIT", "Full thread dump"),
     ];
     // The emulator is installed on x86-64 only.
     if cfg!(target_arch = "x86_64") {
-        let disk = json!({
+        let qemu_config = json!({
             "image_path": "/srv/disk.img", "accelerator": "tcg", "port_map": { "in": 22 }, "args": ["-display", "none"],
         });
-        tasks.push(("qemu", disk, 64, "SIGCONT", ""));
+        tasks.push(("qemu", qemu_config, 64, "SIGCONT", ""));
     }
     for (driver, config, memory, ..) in &tasks {
         register(&host, &driver_job(driver, config, *memory)).await;
@@ -129,7 +129,7 @@ async fn adopted_task_operations(lab: Lab) {
         .await;
         // A virtual machine does not support exec.
         if *driver != "qemu" {
-            host.run(&["timeout", "300", "python3", "-c", TTY_EXEC_SCRIPT, id]).await.code(8);
+            host.run(&["timeout", "300", "python3", "-c", TTY_EXEC_SCRIPT, id]).await.expect_code(8);
         }
         host.run(&["nomadctl", "alloc", "signal", "-s", signal, id]).await.expect_ok();
         until(&format!("the signal has reached {driver}"), || async {

@@ -12,7 +12,7 @@ use nomadd_tests::wait::until_with_timeout;
 use serde_json::{Value, json};
 
 use super::network::assert_stable_for;
-use super::speed::print_row;
+use super::task_benchmarks::print_row;
 
 const ROUNDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,10 +29,10 @@ fn measured_failure_detection_with_5000_nodes() {
     with_lab(|lab| failure_detection(lab, 5000));
 }
 
-async fn failure_detection(lab: Lab, simulated: usize) {
+async fn failure_detection(lab: Lab, simulated_nodes: usize) {
     // Each node is disconnected only once, since a flapping node is damped.
     let cluster = LabCluster::form(lab, 3, ROUNDS, |_| ()).await;
-    let _nodes = match simulated {
+    let _nodes = match simulated_nodes {
         0 => None,
         count => Some(start_simulated_nodes(&cluster, count).await),
     };
@@ -41,7 +41,7 @@ async fn failure_detection(lab: Lab, simulated: usize) {
     let (mut durations, mut replacement_durations) = (Vec::new(), Vec::new());
     for (number, client) in cluster.clients.iter().enumerate() {
         let name = format!("of-{}", client.name());
-        run_preferring(&cluster, &name, client, &cluster.clients[(number + 1) % ROUNDS]).await;
+        run_service_with_affinity(&cluster, &name, client, &cluster.clients[(number + 1) % ROUNDS]).await;
         let node = node_list.as_array().unwrap().iter().find(|node| node["Name"] == client.name()).unwrap();
         let path = format!("/v1/node/{}?stale", node["ID"].as_str().unwrap());
         cluster.lab.set_link(client, false);
@@ -59,20 +59,20 @@ async fn failure_detection(lab: Lab, simulated: usize) {
         cluster.lab.set_link(client, true);
         until_node_status(server, &path, "ready").await;
     }
-    let row_name = format!("one of {} nodes vanishes → down", simulated + ROUNDS);
+    let row_name = format!("one of {} nodes vanishes → down", simulated_nodes + ROUNDS);
     print_p50_and_max(&row_name, durations, [3.0, 5.0]);
     print_p50_and_max(&format!("{row_name} → its task's replacement runs"), replacement_durations, [1.0, 1.0]);
 }
 
 /// Runs a service of one task that prefers one host and may also run on another. The constraint checks every node's
 /// name.
-async fn run_preferring(cluster: &LabCluster, name: &str, first: &Host, second: &Host) {
+async fn run_service_with_affinity(cluster: &LabCluster, name: &str, preferred: &Host, fallback: &Host) {
     let name_constraint =
         |operand, text: &str| json!({ "LTarget": "${node.unique.name}", "Operand": operand, "RTarget": text });
     let mut job = cluster.job(name, "service", 1, "exec sleep 100000");
     let group = &mut job["Job"]["TaskGroups"][0];
-    group["Constraints"] = json!([name_constraint("regexp", &format!("^({}|{})$", first.name(), second.name()))]);
-    group["Affinities"] = json!([name_constraint("=", first.name())]);
+    group["Constraints"] = json!([name_constraint("regexp", &format!("^({}|{})$", preferred.name(), fallback.name()))]);
+    group["Affinities"] = json!([name_constraint("=", preferred.name())]);
     group["Affinities"][0]["Weight"] = 100.into();
     group["Spreads"] = Value::Null;
     cluster.register(&job).await;
@@ -88,8 +88,9 @@ fn print_p50_and_max(name: &str, durations: Vec<f64>, [median_goal, max_goal]: [
 
 /// Adds `count` simulated nodes.
 async fn start_simulated_nodes(cluster: &LabCluster, count: usize) -> SimulatedNodes {
-    let rpc: Vec<String> = cluster.servers.iter().map(|server| format!("{}:4647", server.address())).collect();
-    let nodes = SimulatedNodes::start(count, &rpc);
+    let rpc_addresses: Vec<String> =
+        cluster.servers.iter().map(|server| format!("{}:4647", server.address())).collect();
+    let nodes = SimulatedNodes::start(count, &rpc_addresses);
     assert!(nodes.wait_for_count("subscribed", count as u64, TIMEOUT).await, "{}", nodes.counts());
     nodes
 }
@@ -152,14 +153,14 @@ async fn idle_traffic(lab: Lab) {
     const SAMPLE_WINDOW: Duration = Duration::from_secs(60);
     let cluster = LabCluster::form(lab, 3, 1, |_| ()).await;
     let _nodes = start_simulated_nodes(&cluster, 5000).await;
-    let bytes = || -> u64 {
+    let total_bytes = || -> u64 {
         let reported = cluster.clients[0].sh("cat /sys/class/net/eth0/statistics/?x_bytes");
         reported.lines().map(|line| line.parse::<u64>().unwrap()).sum()
     };
     // The load of 5,000 registrations has passed by then.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let before = bytes();
+    let before = total_bytes();
     tokio::time::sleep(SAMPLE_WINDOW).await;
-    let rate = (bytes() - before) as f64 / 1000.0 / SAMPLE_WINDOW.as_secs_f64();
+    let rate = (total_bytes() - before) as f64 / 1000.0 / SAMPLE_WINDOW.as_secs_f64();
     print_row("idle client among 5,000 nodes: traffic", "KB/s", "lower", vec![rate], 5.0);
 }

@@ -32,14 +32,14 @@ fn job(id: &str, groups: &[Value]) -> Value {
     json!({ "Job": { "ID": id, "Name": id, "Type": "service", "Datacenters": ["*"], "TaskGroups": groups } })
 }
 
-async fn boot(lab: &Lab, client: &str) -> Host {
+async fn boot(lab: &Lab, client_config: &str) -> Host {
     let host = lab.add_host("one");
-    start_agent(&host, client).await;
+    start_agent(&host, client_config).await;
     host
 }
 
-async fn start_agent(host: &Host, client: &str) {
-    host.write_file("agent.hcl", &format!("{AGENT_CONFIG}client {{\n  enabled = true\n{client}}}\n"));
+async fn start_agent(host: &Host, client_config: &str) {
+    host.write_file("agent.hcl", &format!("{AGENT_CONFIG}client {{\n  enabled = true\n{client_config}}}\n"));
     host.start_agent("agent", "-config=/tmp/agent.hcl");
     until("the node is ready and has fingerprinted the CNI plugins", || async {
         let nodes = host.get("/v1/nodes").await?;
@@ -93,7 +93,7 @@ async fn until_receives(host: &Host, port: u16, greeting: &str) {
 
 /// Leftovers of allocation networks on a host; "" when it is clean.
 fn leftovers(host: &Host) -> String {
-    let lines = [
+    let commands = [
         "ip -o link show type veth | grep -v ' eth0'",
         "iptables -t nat -S | grep -- --to-destination",
         "iptables -S | grep -E -- '-[sd] 172.26.[0-9.]+/32'",
@@ -101,7 +101,7 @@ fn leftovers(host: &Host) -> String {
         "ls /tmp/data/client/networks 2>/dev/null",
         "grep /networks/ /proc/self/mounts",
     ];
-    host.sh(&format!("{{ {}; }} 2>/dev/null; true", lines.join("; ")))
+    host.sh(&format!("{{ {}; }} 2>/dev/null; true", commands.join("; ")))
 }
 
 async fn until_clean(host: &Host) {
@@ -112,7 +112,7 @@ async fn until_clean(host: &Host) {
     .await;
 }
 
-async fn stop(host: &Host, job: &str) {
+async fn stop_job(host: &Host, job: &str) {
     host.ctl(&["job", "stop", "-detach", job]).await.expect_ok();
 }
 
@@ -125,10 +125,10 @@ async fn bridge_isolation(lab: Lab) {
     let host = boot(&lab, "").await;
     let static_network = json!({ "Mode": "bridge", "ReservedPorts": [{ "Label": "http", "Value": 8080, "To": 80 }] });
     let dynamic_network = json!({ "Mode": "bridge", "DynamicPorts": [{ "Label": "http", "To": -1 }] });
-    let greeter_on_all = |greeting: &str| greeter_config("", "${NOMAD_PORT_http}", greeting);
+    let wildcard_greeter = |greeting: &str| greeter_config("", "${NOMAD_PORT_http}", greeting);
     let groups = [
-        group(&lab, "fixed", &static_network, &greeter_on_all("first")),
-        group(&lab, "drawn", &dynamic_network, &greeter_on_all("second")),
+        group(&lab, "fixed", &static_network, &wildcard_greeter("first")),
+        group(&lab, "drawn", &dynamic_network, &wildcard_greeter("second")),
         group(&lab, "inner", &json!({ "Mode": "bridge" }), &greeter_config("127.0.0.1", "80", "third")),
     ];
     register(&host, &job("web", &groups)).await;
@@ -166,8 +166,8 @@ async fn bridge_isolation(lab: Lab) {
         })
         .await;
     }
-    let outside = host.run(&["curl", "-sS", "--max-time", "5", "http://127.0.0.1:80/"]).await;
-    assert_ne!(outside.code, 0, "{outside:?}");
+    let from_host = host.run(&["curl", "-sS", "--max-time", "5", "http://127.0.0.1:80/"]).await;
+    assert_ne!(from_host.code, 0, "{from_host:?}");
 
     // The agent is killed; its networks keep working, and the next agent adopts them.
     host.kill_agent("agent");
@@ -184,7 +184,7 @@ async fn bridge_isolation(lab: Lab) {
         node["NodeResources"]["Networks"].as_array().unwrap().iter().map(|n| n["Mode"].clone()).collect();
     assert!(modes.contains(&json!("bridge")), "{modes:?}");
 
-    stop(&host, "web").await;
+    stop_job(&host, "web").await;
     until("the job's processes have exited", || async {
         let processes = running_allocations(&lab.id(), "web");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
@@ -267,7 +267,7 @@ async fn hostname_and_dns(lab: Lab) {
     }
     assert_eq!(output.lines().filter(|line| *line == "web-0.lan").count(), 2, "{output}");
     assert_eq!(allocation["NetworkStatus"]["DNS"]["Servers"], json!(["10.1.2.3"]));
-    stop(&host, "web").await;
+    stop_job(&host, "web").await;
     until_clean(&host).await;
 }
 
@@ -312,11 +312,11 @@ async fn selected_networks(lab: Lab) {
     ];
     let task_groups = groups.each_ref().map(|(name, network, config)| group(&lab, name, network, config));
     register(&host, &job("web", &task_groups)).await;
-    let mut found = Vec::new();
+    let mut allocations = Vec::new();
     for (name, ..) in &groups {
-        found.push(until_allocation(&host, "web", name, "runs", is_running).await);
+        allocations.push(until_allocation(&host, "web", name, "runs", is_running).await);
     }
-    let [alias, _, ipv6, custom_cni, isolated] = &found[..] else { panic!("{found:?}") };
+    let [alias, _, ipv6, custom_cni, isolated] = &allocations[..] else { panic!("{allocations:?}") };
 
     until_receives_locally(&host, "10.88.0.1:8082", "alias").await;
     until_receives_locally(&host, "10.88.0.1:8083", "led").await;
@@ -325,9 +325,9 @@ async fn selected_networks(lab: Lab) {
         assert_ne!(other_address.code, 0, "{other_address:?}");
     }
     assert_eq!(alias["AllocatedResources"]["Shared"]["Ports"][0]["HostIP"], "10.88.0.1");
-    let dynamic = &ipv6["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
+    let dynamic_port = &ipv6["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
     let environment = host.ctl(&["alloc", "exec", ipv6["ID"].as_str().unwrap(), "/usr/bin/env"]).await.expect_ok();
-    let address = format!("NOMAD_ADDR_http=[fd00:88::1]:{dynamic}");
+    let address = format!("NOMAD_ADDR_http=[fd00:88::1]:{dynamic_port}");
     for expected in ["NOMAD_IP_http=fd00:88::1", "NOMAD_HOST_IP_http=fd00:88::1", &address] {
         assert!(environment.lines().any(|line| line == expected), "no {expected} in:\n{environment}");
     }
@@ -337,7 +337,7 @@ async fn selected_networks(lab: Lab) {
     let devices =
         host.ctl(&["alloc", "exec", isolated["ID"].as_str().unwrap(), "/bin/cat", "/proc/net/dev"]).await.expect_ok();
     assert!(devices.lines().count() == 3 && devices.contains("lo:"), "only a loopback device: {devices}");
-    stop(&host, "web").await;
+    stop_job(&host, "web").await;
     until_clean(&host).await;
 }
 
@@ -368,16 +368,16 @@ async fn port_conflict(lab: Lab) {
             let events = allocation["TaskStates"]["t"]["Events"].as_array().cloned().unwrap_or_default();
             events.iter().any(|event| {
                 let text = event["DisplayMessage"].as_str().unwrap_or_default();
-                let listens = format!("process {} (python3) listens on 0.0.0.0:{port}", pid.trim());
+                let holder_description = format!("process {} (python3) listens on 0.0.0.0:{port}", pid.trim());
                 if protocol == "udp" {
                     // The port is still available for TCP.
                     return text.contains(&format!(
-                        "port {port} (label \"http\") is available for TCP only: {listens} for UDP"
+                        "port {port} (label \"http\") is available for TCP only: {holder_description} for UDP"
                     ));
                 }
                 event["Type"] == "Setup Failure"
                     && text.contains(&format!("port {port} (label \"http\") on 10.77.0.1"))
-                    && text.contains(&format!("{listens}{protocol}"))
+                    && text.contains(&format!("{holder_description}{protocol}"))
             })
         };
         until_allocation(&host, "web", group, "reports the process that holds its port", is_reported).await;
@@ -388,7 +388,7 @@ async fn port_conflict(lab: Lab) {
         until_allocation(&host, "web", group, "runs", is_running).await;
         until_receives(&host, port, group).await;
     }
-    stop(&host, "web").await;
+    stop_job(&host, "web").await;
 }
 
 #[test]
@@ -420,5 +420,5 @@ async fn failing_plugin(lab: Lab) {
     )
     .await;
     until_allocation(&host, "plain", "g", "runs", is_running).await;
-    stop(&host, "plain").await;
+    stop_job(&host, "plain").await;
 }

@@ -39,7 +39,7 @@ pub async fn assert_settled(cluster: &LabCluster, writer: &Writer, phase: &str, 
         cluster.start_log()
     );
     writer.verify(cluster).await;
-    println!("== {phase}: {} acknowledged, {} not", writer.count(), writer.failures().len());
+    println!("== {phase}: {} acknowledged, {} not", writer.acknowledged_count(), writer.failures().len());
 }
 
 #[test]
@@ -115,12 +115,14 @@ async fn full_disk(lab: Lab) {
         if role == "follower" {
             writer.until_acknowledged().await;
         } else {
-            let failed = writer.failures().len();
-            let acknowledged = writer.count();
+            let failures_before = writer.failures().len();
+            let acknowledged_before = writer.acknowledged_count();
             until("writes are rejected with a reason, or another server is leader", || async {
-                let new_failures = writer.failures().split_off(failed);
+                let new_failures = writer.failures().split_off(failures_before);
                 let reported = new_failures.iter().any(|failure| failure.contains("disk") || failure.contains("space"));
-                if reported || (cluster.leader().await != leader && writer.count() > acknowledged + 3) {
+                if reported
+                    || (cluster.leader().await != leader && writer.acknowledged_count() > acknowledged_before + 3)
+                {
                     Ok(())
                 } else {
                     Err(new_failures)

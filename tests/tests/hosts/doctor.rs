@@ -17,7 +17,7 @@ async fn doctor(lab: Lab) {
     // A tmpfs makes the fsync check fast, regardless of other load on the machine.
     host.mount_tmpfs("/tmp/data", 512);
     host.write_file("agent.hcl", AGENT_CONFIG);
-    let output = host.ctl(&DOCTOR_ARGS).await.code(0).stdout;
+    let output = host.ctl(&DOCTOR_ARGS).await.expect_code(0).stdout;
     for expected in [
         "ok       kernel         Linux ",
         "ok       overlayfs      available",
@@ -39,10 +39,10 @@ async fn doctor(lab: Lab) {
         if listeners.is_empty() { Err("not yet") } else { Ok(()) }
     })
     .await;
-    let output = host.ctl(&DOCTOR_ARGS).await.code(1).stdout;
+    let output = host.ctl(&DOCTOR_ARGS).await.expect_code(1).stdout;
     let in_use_line = format!("problem  ports          http 0.0.0.0:4646 is in use: process {} (python3)", pid.trim());
     assert!(output.contains(&in_use_line) && output.contains("repair: stop that process"), "{output}");
-    let json = host.ctl(&[DOCTOR_ARGS[0], DOCTOR_ARGS[1], "-json"]).await.code(1).stdout;
+    let json = host.ctl(&[DOCTOR_ARGS[0], DOCTOR_ARGS[1], "-json"]).await.expect_code(1).stdout;
     let response: Value = serde_json::from_str(&json).unwrap();
     let problems: Vec<&Value> =
         response["Findings"].as_array().unwrap().iter().filter(|finding| finding["Verdict"] == "problem").collect();
@@ -56,7 +56,7 @@ async fn doctor(lab: Lab) {
 
     host.start_agent("agent", "-config=/tmp/agent.hcl");
     until("the agent responds", || host.get("/v1/agent/health")).await;
-    let output = host.ctl(&DOCTOR_ARGS).await.code(0).stdout;
+    let output = host.ctl(&DOCTOR_ARGS).await.expect_code(0).stdout;
     for port in ["http 0.0.0.0:4646: the agent, process ", "rpc 0.0.0.0:4647: the agent, process "] {
         assert!(output.contains(port), "no {port:?} in:\n{output}");
     }
@@ -66,11 +66,11 @@ async fn doctor(lab: Lab) {
         &AGENT_CONFIG.replace("server {", "server {\n  encrypt = \"cg8StVXbQJ0gPvMd9o7yrg==\""),
     );
     host.sh("chmod 644 /tmp/agent.hcl && chmod 755 /tmp");
-    let output = host.ctl(&DOCTOR_ARGS).await.code(1).stdout;
+    let output = host.ctl(&DOCTOR_ARGS).await.expect_code(1).stdout;
     assert!(output.contains("repair: chmod o-rwx /tmp/agent.hcl") && !output.contains("cg8StVXb"), "{output}");
     host.write_file("agent.hcl", "data_dir = 7\n");
-    let output = host.ctl(&DOCTOR_ARGS).await.code(1).stdout;
+    let output = host.ctl(&DOCTOR_ARGS).await.expect_code(1).stdout;
     assert!(output.contains("problem  configuration") && output.contains("agent.hcl:1:"), "{output}");
-    let output = host.ctl(&["doctor", "-config=/nowhere"]).await.code(2).stdout;
+    let output = host.ctl(&["doctor", "-config=/nowhere"]).await.expect_code(2).stdout;
     assert!(output.contains("unknown  configuration"), "{output}");
 }

@@ -85,7 +85,7 @@ async fn first_cluster(lab: Lab) {
         until_api_up(server, &[]).await;
     }
     // There is no leader before the servers have joined, and the error says so.
-    let leaderless = servers[0].ctl(&["job", "status"]).await.code(1);
+    let leaderless = servers[0].ctl(&["job", "status"]).await.expect_code(1);
     assert!(leaderless.stderr.contains("No cluster leader"), "{}", leaderless.stderr);
     for server in &servers[1..] {
         assert_eq!(server.join_with_retry("10.77.0.1").await.trim(), "Joined 1 servers successfully");
@@ -166,8 +166,8 @@ async fn first_cluster(lab: Lab) {
     until("the lost client is down", || async {
         let output = servers[0].ctl(&["node", "status"]).await;
         let nodes = output.rows("ID");
-        let down = nodes.iter().any(|row| row["Name"] == "client1" && row["Status"] == "down");
-        if down { Ok(()) } else { Err(output) }
+        let is_down = nodes.iter().any(|row| row["Name"] == "client1" && row["Status"] == "down");
+        if is_down { Ok(()) } else { Err(output) }
     })
     .await;
     until_placed(3, 1).await;
@@ -177,11 +177,11 @@ async fn first_cluster(lab: Lab) {
     third.write_file("client1.hcl", &CLIENT_CONFIG.replace("client1", "client3"));
     third.start_agent("agent", "-config=client1.hcl");
     until_ready(2).await;
-    let drained =
+    let drain_output =
         servers[0].ctl(&["node", "drain", "-enable", "-yes", "-deadline", "1m", &node_id("client2")]).await.expect_ok();
-    assert!(drained.contains("Drain complete"), "{drained}");
+    assert!(drain_output.contains("Drain complete"), "{drain_output}");
     let moved = until_placed(3, 1).await;
-    let before = moved.clone();
+    let before_failover = moved.clone();
     assert!(moved.iter().all(|row| row["Node Name"] == "client3"), "{moved:?}");
     let id = &moved[0]["ID"];
     let status = third.ctl(&["alloc", "status", client_address[0], id]).await.expect_ok();
@@ -214,7 +214,7 @@ async fn first_cluster(lab: Lab) {
         ids.sort();
         ids
     };
-    assert_eq!(ids(&until_placed(3, 1).await), ids(&before));
+    assert_eq!(ids(&until_placed(3, 1).await), ids(&before_failover));
 
     // A server leaves gracefully and rejoins.
     let leaving = servers.iter().find(|server| server.name() != leader.name()).unwrap();
@@ -227,15 +227,16 @@ async fn first_cluster(lab: Lab) {
     until_api_up(leaving, &[]).await;
     // A server can announce its leave only after it has rejoined the others.
     until("the server sees the others as alive again", || async {
-        let output = leaving.ctl(&["server", "members"]).await; if output.stdout.matches(" alive ").count() == 3 { Ok(()) } else { Err(output) }
+        let output = leaving.ctl(&["server", "members"]).await;
+        if output.stdout.matches(" alive ").count() == 3 { Ok(()) } else { Err(output) }
     })
     .await;
     assert_eq!(leaving.stop_agent("agent", "INT").await, 0);
     until("the server is listed as having left", || async {
         let output = leader.ctl(&["server", "members"]).await;
         let members = output.rows("Name");
-        let left = members.iter().any(|row| row["Name"].starts_with(leaving.name()) && row["Status"] == "left");
-        if left { Ok(()) } else { Err(output) }
+        let has_left = members.iter().any(|row| row["Name"].starts_with(leaving.name()) && row["Status"] == "left");
+        if has_left { Ok(()) } else { Err(output) }
     })
     .await;
     leaving.start_agent("agent", "-config=server.hcl");

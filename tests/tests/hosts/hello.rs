@@ -71,8 +71,8 @@ async fn hello(lab: Lab) {
     .await;
     until("the request is logged", || async {
         let logs = host.ctl(&["alloc", "logs", "-stderr", id]).await.expect_ok();
-        let reported = logs.starts_with("[INFO] server is listening on :5678\n") && logs.contains("url:/");
-        if reported { Ok(()) } else { Err(logs) }
+        let is_logged = logs.starts_with("[INFO] server is listening on :5678\n") && logs.contains("url:/");
+        if is_logged { Ok(()) } else { Err(logs) }
     })
     .await;
 

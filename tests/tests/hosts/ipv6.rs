@@ -15,8 +15,8 @@ fn add_ipv6_host(lab: &Lab, name: &str) -> (Host, String) {
     let ipv6 = ipv6_address(&host);
     host.sh(&format!("ip addr add {ipv6}/64 dev eth0 nodad"));
     host.drop_incoming("ip saddr != 10.77.0.254");
-    let text = format!("advertise {{\n  http = \"{ipv6}\"\n  rpc = \"{ipv6}\"\n  serf = \"[{ipv6}]:4648\"\n}}\n");
-    (host, text)
+    let advertise = format!("advertise {{\n  http = \"{ipv6}\"\n  rpc = \"{ipv6}\"\n  serf = \"[{ipv6}]:4648\"\n}}\n");
+    (host, advertise)
 }
 
 /// Waits until all running servers agree on a leader, and returns its index.

@@ -5,7 +5,7 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT, boot, event, job, register, until_status, until_unit};
+use super::units::{AGENT_CONFIG, boot, job, last_event, register, until_status, until_unit};
 
 #[test]
 fn task_config_limits_are_applied_to_its_unit() {
@@ -13,7 +13,7 @@ fn task_config_limits_are_applied_to_its_unit() {
 }
 
 async fn unit_limits(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let mut body = job("held", "service", &[("t", "echo $(nice) $(ulimit -Sn) $(ulimit -Hn); exec sleep 1000")]);
     let config = &mut body["Job"]["TaskGroups"][0]["Tasks"][0]["Config"];
     for (key, value) in [
@@ -35,7 +35,7 @@ async fn unit_limits(lab: Lab) {
         / node["NodeResources"]["Cpu"]["TotalCpuCores"].as_u64().unwrap();
     let quota = 50 * 1_000_000 / mhz_per_core;
     let path = host.unit_property(&unit, "ControlGroup").await;
-    let read = async |v1: &str, v2: &str| {
+    let read_cgroup_file = async |v1: &str, v2: &str| {
         let line = format!(
             "cat /sys/fs/cgroup/{}{path}/{} 2>/dev/null || cat /sys/fs/cgroup{path}/{v2}",
             v1_controller(v1),
@@ -43,12 +43,12 @@ async fn unit_limits(lab: Lab) {
         );
         host.sh(&line).await.trim().to_owned()
     };
-    let cpu_max = read("cpu.cfs_quota_us", "cpu.max").await;
+    let cpu_max = read_cgroup_file("cpu.cfs_quota_us", "cpu.max").await;
     assert_eq!(cpu_max.split(' ').next(), Some(&*(quota / 10).max(1000).to_string()), "{quota} us a second");
-    assert_eq!(read("pids.max", "pids.max").await, "21", "the limit plus one for the executor");
-    let write_limit = read("blkio.throttle.write_bps_device", "io.max").await;
+    assert_eq!(read_cgroup_file("pids.max", "pids.max").await, "21", "the limit plus one for the executor");
+    let write_limit = read_cgroup_file("blkio.throttle.write_bps_device", "io.max").await;
     assert!(write_limit.contains("5000000"), "{write_limit}");
-    let read_limit = read("blkio.throttle.read_iops_device", "io.max").await;
+    let read_limit = read_cgroup_file("blkio.throttle.read_iops_device", "io.max").await;
     assert!(read_limit.contains("900"), "{read_limit}");
     until("the task prints its nice value and ulimits", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
@@ -60,7 +60,7 @@ async fn unit_limits(lab: Lab) {
     if !schedulers.contains("[bfq]")
         && !host.sh("cat /sys/fs/cgroup/io.cost.qos 2>/dev/null; true").await.contains("enable=1")
     {
-        let reported = event(&allocation, "t", "Not Enforced")["DisplayMessage"].to_string();
+        let reported = last_event(&allocation, "t", "Not Enforced")["DisplayMessage"].to_string();
         assert!(reported.contains("not enforced: io_weight"), "{reported}");
     }
 }
@@ -72,7 +72,7 @@ fn task_is_pinned_to_reserved_cores_and_limited_by_memory_max() {
 
 async fn reserved_cores(lab: Lab) {
     let server_block = "enabled = true\n  default_scheduler_config {\n    memory_oversubscription_enabled = true\n  }";
-    let host = boot(&lab, &AGENT.replacen("enabled = true", server_block, 1)).await;
+    let host = boot(&lab, &AGENT_CONFIG.replacen("enabled = true", server_block, 1)).await;
     let mut body = job("alone", "service", &[("t", "grep Cpus_allowed_list /proc/self/status; exec sleep 1000")]);
     body["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "Cores": 1, "MemoryMB": 32, "MemoryMaxMB": 48 });
     register(&host, &body).await;
@@ -94,7 +94,7 @@ fn implicitly_created_slice_gets_the_allocations_cpu_weight() {
 }
 
 async fn slice_weight(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let (allocation, slice) = run_two_tasks(&host).await;
     let id = allocation["ID"].as_str().unwrap();
     // Simulate a slice that systemd created implicitly, as it does before version 252.
@@ -130,7 +130,7 @@ fn slice_weight_survives_cleanup_of_one_task() {
 }
 
 async fn slice_weight_after_cleanup(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let (allocation, slice) = run_two_tasks(&host).await;
     // Where systemd before 252 stores the weight.
     let drop_in_dir = format!("/run/systemd/system.control/{slice}.d");

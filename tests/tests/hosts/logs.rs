@@ -6,7 +6,7 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT, boot, job, register, until_status};
+use super::units::{AGENT_CONFIG, boot, job, register, until_status};
 
 /// A shell function that blocks until the test creates a file.
 const AWAIT_FUNCTION: &str = "await() { until [ -e /lab/own/$1 ]; do sleep 0.1; done; }";
@@ -17,9 +17,9 @@ fn job_logs_by_time_come_from_the_journal_of_the_host_that_ran_the_task() {
 }
 
 async fn logs_by_time(lab: Lab) {
-    let first = boot(&lab, AGENT).await;
+    let first = boot(&lab, AGENT_CONFIG).await;
     let second = SystemdHost::boot(&lab, "second").await;
-    let client = AGENT.replace("server {\n  enabled = true\n}\n", "");
+    let client = AGENT_CONFIG.replace("server {\n  enabled = true\n}\n", "");
     let servers = format!("client {{\n  servers = [\"{}:4647\"]", first.address());
     second.start_agent(&client.replace("client {", &servers)).await;
     until("both nodes are ready", || async {
@@ -35,7 +35,7 @@ async fn logs_by_time(lab: Lab) {
             json!([{ "LTarget": "${node.unique.id}", "RTarget": second_node["ID"], "Operand": "=" }]);
         job
     };
-    let ctl = async |arguments: &[&str]| {
+    let job_logs = async |arguments: &[&str]| {
         let mut command = vec!["nomadctl", "job", "logs"];
         command.extend(arguments);
         first.run(&command).await
@@ -48,7 +48,7 @@ async fn logs_by_time(lab: Lab) {
     register(&first, &other_namespace_job).await;
     let until_lines = async |arguments: &[&str], count: usize| {
         until("the lines are in the journal of the other host", || async {
-            let command = ctl(arguments).await;
+            let command = job_logs(arguments).await;
             if command.stdout.lines().count() == count { Ok(command.stdout) } else { Err(command) }
         })
         .await
@@ -68,7 +68,7 @@ async fn logs_by_time(lab: Lab) {
     let late_timestamp = line("late").split(' ').next().unwrap().to_owned();
 
     let messages = async |arguments: &[&str]| {
-        let out = ctl(arguments).await.expect_ok();
+        let out = job_logs(arguments).await.expect_ok();
         out.lines().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(messages(&[&format!("-since={late_timestamp}"), "web"]).await, ["late"]);
@@ -78,14 +78,14 @@ async fn logs_by_time(lab: Lab) {
     assert_eq!(messages(&["-since=1h", "-n", "1", "web"]).await, ["late"]);
     assert_eq!(messages(&["-journal", "-namespace=other", "web"]).await, ["namespace"]);
     assert!(messages(&["-since=1h", "-task=other", "web"]).await.is_empty());
-    let files = ctl(&["-grep", "LATE|(?i)BAD", "web"]).await.expect_ok();
-    assert!(files.ends_with(" t ! bad\n") && files.lines().count() == 1, "{files}");
+    let log_file_output = job_logs(&["-grep", "LATE|(?i)BAD", "web"]).await.expect_ok();
+    assert!(log_file_output.ends_with(" t ! bad\n") && log_file_output.lines().count() == 1, "{log_file_output}");
 
     // New lines are followed until the job finishes.
     let script = format!("{AWAIT_FUNCTION}; echo one; await followed; echo two; await read");
     register(&first, &pin_to_second(job("goes-on", "batch", &[("t", &*script)]))).await;
     until_status(&first, "goes-on", "running").await;
-    let followed = || std::fs::read_to_string(first.path("followed.out")).unwrap_or_default();
+    let followed_output = || std::fs::read_to_string(first.path("followed.out")).unwrap_or_default();
     let drive_task = async {
         until("journalctl follows the log", || async {
             let reader = second.run(&["pgrep", "-f", "journalctl.*--follow"]).await;
@@ -94,18 +94,22 @@ async fn logs_by_time(lab: Lab) {
         .await;
         std::fs::write(second.path("followed"), "").unwrap();
         until("both lines are followed", || async {
-            if followed().lines().count() == 2 { Ok(()) } else { Err(followed()) }
+            if followed_output().lines().count() == 2 { Ok(()) } else { Err(followed_output()) }
         })
         .await;
         std::fs::write(second.path("read"), "").unwrap();
     };
     tokio::join!(first.sh("nomadctl job logs -f -since=1h goes-on >/lab/own/followed.out"), drive_task);
-    assert!(followed().lines().map(|line| line.rsplit(' ').next().unwrap()).eq(["one", "two"]), "{}", followed());
+    assert!(
+        followed_output().lines().map(|line| line.rsplit(' ').next().unwrap()).eq(["one", "two"]),
+        "{}",
+        followed_output()
+    );
 
     // Without its journal, the other host reports that, and where the lines can be found.
     second.sh("systemctl stop systemd-journald.socket systemd-journald-dev-log.socket systemd-journald").await;
     second.sh("rm -f /run/systemd/journal/socket").await;
-    let error = ctl(&["-since=1h", "web"]).await.code(1).stderr;
+    let error = job_logs(&["-since=1h", "web"]).await.expect_code(1).stderr;
     assert!(error.contains("this host has no journal"), "{error}");
     assert!(error.contains("'nomadctl job logs web' shows the log files"), "{error}");
 }
@@ -118,7 +122,7 @@ fn a_full_disk_removes_old_logs_then_drops_lines_and_emits_an_event() {
 async fn full_disk(lab: Lab) {
     let host = SystemdHost::boot(&lab, "host").await;
     host.sh("mkdir /lab/full && mount -t tmpfs -o size=24m tmpfs /lab/full").await;
-    host.start_agent(&AGENT.replace("client {", "client {\n  alloc_dir = \"/lab/full\"")).await;
+    host.start_agent(&AGENT_CONFIG.replace("client {", "client {\n  alloc_dir = \"/lab/full\"")).await;
     until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(host.agent_log().await) }
@@ -143,13 +147,14 @@ async fn full_disk(lab: Lab) {
         if reported { Ok(()) } else { Err(found) }
     })
     .await;
-    let files = format!("/lab/full/{id}/alloc/logs");
-    let remaining = host.sh(&format!("ls {files}")).await;
+    let log_dir = format!("/lab/full/{id}/alloc/logs");
+    let remaining = host.sh(&format!("ls {log_dir}")).await;
     assert!(!remaining.contains("t.stdout.0\n"), "the oldest file is removed first: {remaining}");
-    let data = format!("/lab/full/{id}/alloc/data");
-    host.sh(&format!("touch {data}/enough")).await;
+    let data_dir = format!("/lab/full/{id}/alloc/data");
+    host.sh(&format!("touch {data_dir}/enough")).await;
     until("logging resumes with a marker for the lost output", || async {
-        let log_tail = host.sh(&format!("rm -f {data}/filler; cat {files}/t.stdout.* | grep -v '^1'; true")).await;
+        let log_tail =
+            host.sh(&format!("rm -f {data_dir}/filler; cat {log_dir}/t.stdout.* | grep -v '^1'; true")).await;
         let has_marker =
             log_tail.contains("bytes) of this log could not be written]\n") && log_tail.ends_with("\ngoes on\n");
         if has_marker { Ok(()) } else { Err(log_tail) }

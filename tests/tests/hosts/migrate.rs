@@ -24,49 +24,54 @@ async fn migrate(lab: Lab) {
     job["Job"]["TaskGroups"][0]["Migrate"] = json!({ "MaxParallel": 1, "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
     until("the job is registered", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
     cluster.wait_for_running("keeps", 1).await;
-    let (first_id, first) = running_allocation(&cluster).await;
-    until_recorded(&cluster, &format!("{first} finds")).await;
+    let (first_id, first_node) = running_allocation(&cluster).await;
+    until_recorded(&cluster, &format!("{first_node} finds")).await;
 
     // A file larger than one chunk of the migration stream, and a symbolic link.
-    let data = client_named(&cluster, &first).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
-    let data = data.trim();
-    client_named(&cluster, &first).sh(&format!("head -c 3000000 /dev/urandom >{data}/large && ln -s kept {data}/link"));
-    let checksum = client_named(&cluster, &first).sh(&format!("sha256sum <{data}/large"));
+    let data_dir = client_named(&cluster, &first_node).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
+    let data_dir = data_dir.trim();
+    client_named(&cluster, &first_node)
+        .sh(&format!("head -c 3000000 /dev/urandom >{data_dir}/large && ln -s kept {data_dir}/link"));
+    let checksum = client_named(&cluster, &first_node).sh(&format!("sha256sum <{data_dir}/large"));
 
-    drain(&cluster, &first).await;
-    let (second_id, second) = until_replaced(&cluster, &first_id).await;
-    assert_ne!(first, second);
-    until_recorded(&cluster, &format!("{second} finds {first} mine-{first}")).await;
-    let data = client_named(&cluster, &second).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
-    let data = data.trim();
+    drain(&cluster, &first_node).await;
+    let (second_id, second_node) = until_replaced(&cluster, &first_id).await;
+    assert_ne!(first_node, second_node);
+    until_recorded(&cluster, &format!("{second_node} finds {first_node} mine-{first_node}")).await;
+    let data_dir = client_named(&cluster, &second_node).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
+    let data_dir = data_dir.trim();
     assert_eq!(
-        client_named(&cluster, &second).sh(&format!("sha256sum <{data}/large")),
+        client_named(&cluster, &second_node).sh(&format!("sha256sum <{data_dir}/large")),
         checksum,
         "the content is unchanged"
     );
-    assert_eq!(client_named(&cluster, &second).sh(&format!("readlink {data}/link")).trim(), "kept");
+    assert_eq!(client_named(&cluster, &second_node).sh(&format!("readlink {data_dir}/link")).trim(), "kept");
 
     // On the same node the files are moved, not copied.
-    let inode = client_named(&cluster, &second).sh(&format!("stat -c %i {data}/large"));
+    let inode = client_named(&cluster, &second_node).sh(&format!("stat -c %i {data_dir}/large"));
     until("the allocation is stopped", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({}))).await;
-    let (third_id, third) = until_replaced(&cluster, &second_id).await;
-    assert_eq!(third, second);
-    until_recorded(&cluster, &format!("{second} finds {first} {second} mine-{first} mine-{second}")).await;
-    let data = client_named(&cluster, &third).sh(&format!("find /tmp/data -path '*{third_id}/alloc/data'"));
-    let data = data.trim();
-    assert_eq!(client_named(&cluster, &third).sh(&format!("stat -c %i {data}/large")), inode);
+    let (third_id, third_node) = until_replaced(&cluster, &second_id).await;
+    assert_eq!(third_node, second_node);
+    until_recorded(
+        &cluster,
+        &format!("{second_node} finds {first_node} {second_node} mine-{first_node} mine-{second_node}"),
+    )
+    .await;
+    let data_dir = client_named(&cluster, &third_node).sh(&format!("find /tmp/data -path '*{third_id}/alloc/data'"));
+    let data_dir = data_dir.trim();
+    assert_eq!(client_named(&cluster, &third_node).sh(&format!("stat -c %i {data_dir}/large")), inode);
 
     // Nothing is migrated if the data exceeds the job's disk size, and an event says so.
-    client_named(&cluster, &third).sh(&format!("head -c 60000000 /dev/zero >{data}/too-much"));
-    let node = node_id(&cluster, &first).await;
+    client_named(&cluster, &third_node).sh(&format!("head -c 60000000 /dev/zero >{data_dir}/too-much"));
+    let first_node_id = node_id(&cluster, &first_node).await;
     until("the first node is eligible again", || {
-        put(server, format!("/v1/node/{node}/drain"), json!({ "DrainSpec": null, "MarkEligible": true }))
+        put(server, format!("/v1/node/{first_node_id}/drain"), json!({ "DrainSpec": null, "MarkEligible": true }))
     })
     .await;
-    drain(&cluster, &third).await;
-    let (fourth_id, fourth) = until_replaced(&cluster, &third_id).await;
-    assert_eq!(fourth, first);
-    until_recorded(&cluster, &format!("{first} finds \n")).await;
+    drain(&cluster, &third_node).await;
+    let (fourth_id, fourth_node) = until_replaced(&cluster, &third_id).await;
+    assert_eq!(fourth_node, first_node);
+    until_recorded(&cluster, &format!("{first_node} finds \n")).await;
     let reported = until("the event is emitted", || async {
         let allocation = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
         let events = allocation["TaskStates"]["t"]["Events"].to_string();
@@ -74,7 +79,9 @@ async fn migrate(lab: Lab) {
     })
     .await;
     assert!(reported.contains("exceed the ephemeral_disk size"), "{reported}");
-    assert!(!client_named(&cluster, &fourth).sh(&format!("ls -a /tmp/data/alloc/{fourth_id}")).contains(".previous"));
+    assert!(
+        !client_named(&cluster, &fourth_node).sh(&format!("ls -a /tmp/data/alloc/{fourth_id}")).contains(".previous")
+    );
 }
 
 fn client_named<'a>(cluster: &'a LabCluster, name: &str) -> &'a Host {

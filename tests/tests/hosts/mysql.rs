@@ -70,10 +70,10 @@ async fn mysql(lab: Lab) {
     })
     .await;
     query(&host, "create database kept; create table kept.t (n int); insert into kept.t values (42)").await;
-    stop(&host).await;
+    stop_job(&host).await;
     host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await.expect_ok();
     assert_eq!(query(&host, "select n from kept.t").await, "42");
-    stop(&host).await;
+    stop_job(&host).await;
 
     for _ in 0..2 {
         host.ctl(&["job", "run", "-hcl1", "without.nomad"]).await.expect_ok();
@@ -82,13 +82,13 @@ async fn mysql(lab: Lab) {
             "0"
         );
         query(&host, "create database kept").await;
-        stop(&host).await;
+        stop_job(&host).await;
     }
 }
 
 /// Removes the block with this header from a job file.
-fn remove_block(job: &str, block: &str) -> String {
-    let (before, rest) = job.split_once(block).unwrap();
+fn remove_block(job: &str, header: &str) -> String {
+    let (before, rest) = job.split_once(header).unwrap();
     format!("{before}{}", rest.split_once('}').unwrap().1)
 }
 
@@ -104,7 +104,7 @@ async fn query(host: &Host, statement: &str) -> String {
     .await
 }
 
-async fn stop(host: &Host) {
+async fn stop_job(host: &Host) {
     host.ctl(&["job", "stop", "mysql-5.7"]).await.expect_ok();
     until("the allocations are complete", || async {
         let allocations = host.get("/v1/job/mysql-5.7/allocations").await?;

@@ -16,11 +16,11 @@ fn other_servers(cluster: &LabCluster, index: usize) -> Vec<&Host> {
 }
 
 /// Waits until the remaining servers have elected a new leader and accept writes.
-async fn until_new_leader(cluster: &LabCluster, writer: &Writer, leader: usize) {
-    let rest = other_servers(cluster, leader);
+async fn until_new_leader(cluster: &LabCluster, writer: &Writer, old_leader: usize) {
+    let remaining_servers = other_servers(cluster, old_leader);
     until("a new leader is elected", || async {
-        let new_leader = cluster.leader_among(&rest).await;
-        if new_leader == leader { Err(new_leader) } else { Ok(()) }
+        let new_leader = cluster.leader_among(&remaining_servers).await;
+        if new_leader == old_leader { Err(new_leader) } else { Ok(()) }
     })
     .await;
     writer.until_acknowledged().await;
@@ -131,7 +131,7 @@ async fn partitions(lab: Lab) {
 }
 
 #[test]
-fn packet_loss_marks_no_node_down_and_a_partitioned_nodes_tasks_are_replaced_once() {
+fn packet_loss_marks_no_node_down_and_tasks_of_a_partitioned_node_are_replaced_once() {
     with_lab(client_partitions_and_loss);
 }
 
@@ -180,10 +180,10 @@ async fn client_partitions_and_loss(lab: Lab) {
     let disconnect = json!({ "LostAfter": 600_000_000_000_u64, "Replace": false, "Reconcile": "keep_original" });
     run_pinned(&cluster, "lasts", "c2", &disconnect).await;
     let before = running_allocations(&lab_id, "lasts");
-    let web = cluster.servers[0].get("/v1/job/web/allocations").await.unwrap();
+    let web_allocations = cluster.servers[0].get("/v1/job/web/allocations").await.unwrap();
     let runs_on_c2 = |allocation: &&Value| allocation["NodeName"] == "c2" && allocation["ClientStatus"] == "running";
-    let replaced = web.as_array().unwrap().iter().filter(runs_on_c2).count();
-    let starts = 12 + replaced;
+    let replaced = web_allocations.as_array().unwrap().iter().filter(runs_on_c2).count();
+    let expected_starts = 12 + replaced;
     cluster.lab.set_link(&cluster.clients[1], false);
     until("the node is disconnected and its allocation is unknown", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
@@ -201,7 +201,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     })
     .await;
     cluster.lab.set_link(&cluster.clients[1], true);
-    assert_settled(&cluster, &writer, "a second client partition", starts).await;
+    assert_settled(&cluster, &writer, "a second client partition", expected_starts).await;
     cluster.wait_for_running("lasts", 1).await;
     assert_eq!(running_allocations(&lab_id, "lasts"), before, "the original allocation still runs");
 
@@ -212,7 +212,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     assert_stable(&cluster).await;
     cluster.wait_for_members().await;
     cluster.wait_for_voters(3).await;
-    assert_settled(&cluster, &writer, "UDP dropped altogether", starts).await;
+    assert_settled(&cluster, &writer, "UDP dropped altogether", expected_starts).await;
     cluster.hosts().for_each(Host::heal);
 
     println!("== a tenth of all packets is lost");
@@ -221,13 +221,13 @@ async fn client_partitions_and_loss(lab: Lab) {
     }
     assert_stable(&cluster).await;
     cluster.hosts().for_each(Host::heal);
-    assert_settled(&cluster, &writer, "10 % loss", starts).await;
+    assert_settled(&cluster, &writer, "10 % loss", expected_starts).await;
     let (count, failures) = writer.finish(&cluster).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
 
 #[test]
-fn paused_clients_tasks_are_replaced_once_and_stopped_when_it_resumes() {
+fn tasks_of_a_paused_client_are_replaced_once_and_stopped_when_it_resumes() {
     with_lab(paused_client);
 }
 

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::units::{job, register, until_status};
 
-const AGENT: &str = r#"server {
+const AGENT_CONFIG: &str = r#"server {
   enabled = true
 }
 client {
@@ -39,7 +39,7 @@ async fn propagation(lab: Lab) {
     let image = registry.push("mounts:1", "", &[]);
     // A shared root mount is the default on hosts that are not containers.
     host.sh("mount --make-rshared / && mkdir -p /srv/data && mount -t tmpfs data /srv/data").await;
-    host.start_agent(AGENT).await;
+    host.start_agent(AGENT_CONFIG).await;
     for driver in ["docker", "exec", "raw_exec"] {
         for (mode, host_to_task, task_to_host) in
             [("private", false, false), ("host-to-task", true, false), ("bidirectional", true, true)]

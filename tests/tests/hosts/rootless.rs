@@ -6,9 +6,9 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-use super::units::{event, job, register, until_status};
+use super::units::{job, last_event, register, until_status};
 
-const AGENT: &str = "data_dir = \"/home/alice/nomadd\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n\
+const AGENT_CONFIG: &str = "data_dir = \"/home/alice/nomadd\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n\
     plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
 /// Runs a shell command as the unprivileged user.
@@ -43,7 +43,7 @@ async fn assert_root_only_jobs_are_rejected(host: &SystemdHost) {
     root["Job"]["TaskGroups"][0]["Tasks"][0]["User"] = json!("root");
     register(host, &root).await;
     let failed = until_status(host, "root", "failed").await;
-    let text = event(&failed, "t", "Driver Failure")["DisplayMessage"].to_string();
+    let text = last_event(&failed, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot run as user") && text.contains("the agent is not root"), "{text}");
 }
 
@@ -57,13 +57,13 @@ async fn user_service(lab: Lab) {
     host.sh("useradd -m alice && loginctl enable-linger alice").await;
     until("the user's systemd runs", || async {
         let state = host.run(&["systemctl", "is-active", "user@$(id -u alice)"]).await;
-        let socket = host.sh("ls /run/user/$(id -u alice)/systemd /run/user/$(id -u alice)/bus 2>&1; true").await;
-        if socket.contains("private") && socket.contains("/bus\n") { Ok(()) } else { Err((state, socket)) }
+        let sockets = host.sh("ls /run/user/$(id -u alice)/systemd /run/user/$(id -u alice)/bus 2>&1; true").await;
+        if sockets.contains("private") && sockets.contains("/bus\n") { Ok(()) } else { Err((state, sockets)) }
     })
     .await;
     let unit = include_str!("../../../systemd/nomadd-user.service").replace("/usr/bin/nomadd", "/lab/bin/nomadd");
     std::fs::write(host.path("nomadd.service"), unit).unwrap();
-    std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
+    std::fs::write(host.path("agent.hcl"), AGENT_CONFIG).unwrap();
     as_user(&host, "mkdir -p .config/systemd/user .config/nomadd; cp /lab/own/nomadd.service .config/systemd/user/")
         .await;
     as_user(
@@ -79,8 +79,8 @@ async fn user_service(lab: Lab) {
     register(&host, &job("mine", "service", &[("t", script)])).await;
     let allocation = until_status(&host, "mine", "running").await;
     let id = allocation["ID"].as_str().unwrap();
-    let list = "systemctl --user list-units --plain --no-legend '*.*.*.*.*.service'";
-    let units = as_user(&host, list).await;
+    let list_units = "systemctl --user list-units --plain --no-legend '*.*.*.*.*.service'";
+    let units = as_user(&host, list_units).await;
     assert!(units.starts_with("mine.g.t.") && units.lines().count() == 1, "{units}");
     until("the task prints its user", || async {
         let output = host.run(&["nomadctl", "alloc", "logs", id]).await;
@@ -97,9 +97,9 @@ async fn user_service(lab: Lab) {
         Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" })).unwrap();
     until("the signal request succeeds", || async { host.call::<Value>(signal.clone()).await }).await;
     let failed = until_status(&host, "mine", "failed").await;
-    assert_eq!(event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
+    assert_eq!(last_event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
     until("the task's unit is removed", || async {
-        let units = as_user(&host, list).await;
+        let units = as_user(&host, list_units).await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
     .await;
@@ -117,10 +117,10 @@ fn without_a_service_manager_the_delegated_cgroup_is_used() {
 async fn delegated_cgroup(lab: Lab) {
     let host = SystemdHost::boot(&lab, "host").await;
     host.sh("useradd -m alice").await;
-    std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
-    let run = "systemd-run --unit alices --uid alice -p Delegate=yes -p KillMode=process \
+    std::fs::write(host.path("agent.hcl"), AGENT_CONFIG).unwrap();
+    let start_command = "systemd-run --unit alices --uid alice -p Delegate=yes -p KillMode=process \
         /lab/bin/nomadd agent -config /lab/own/agent.hcl";
-    host.sh(run).await;
+    host.sh(start_command).await;
     let node = until_node_ready(&host).await;
     assert_eq!(node["Attributes"]["nomadd.user"], "alice", "{node}");
     register(&host, &job("mine", "service", &[("t", "sleep 1000 & exec sleep 1000")])).await;
@@ -152,7 +152,7 @@ async fn leak_root_process(host: &SystemdHost) -> Value {
     let script =
         "become --reuid 0 --clear-groups sleep 1000 & until pgrep -u root -x sleep; do sleep 0.1; done; exit 3";
     register(host, &job("left", "batch", &[("t", script)])).await;
-    let terminated = event(&until_status(host, "left", "failed").await, "t", "Terminated").clone();
+    let terminated = last_event(&until_status(host, "left", "failed").await, "t", "Terminated").clone();
     assert_eq!(terminated["Details"]["exit_code"], "3");
     terminated
 }
@@ -162,7 +162,7 @@ fn without_a_cgroup_unkillable_processes_are_reported() {
     with_lab(|lab| async move {
         let host = SystemdHost::boot(&lab, "host").await;
         host.sh("useradd -m alice").await;
-        std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
+        std::fs::write(host.path("agent.hcl"), AGENT_CONFIG).unwrap();
         host.sh("systemd-run --unit alices --uid alice /lab/bin/nomadd agent -config /lab/own/agent.hcl").await;
         until_node_ready(&host).await;
         let reported = leak_root_process(&host).await["DisplayMessage"].to_string();

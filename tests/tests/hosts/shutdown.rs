@@ -50,8 +50,8 @@ fn recorded_lines(host: &SystemdHost) -> Vec<String> {
 /// Waits until tasks have recorded `count` lines, and returns all lines.
 async fn until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
     until("the tasks have recorded their lines", || async {
-        let recorded_lines = recorded_lines(host);
-        if recorded_lines.len() >= count { Ok(recorded_lines) } else { Err(recorded_lines) }
+        let lines = recorded_lines(host);
+        if lines.len() >= count { Ok(lines) } else { Err(lines) }
     })
     .await
 }
@@ -61,8 +61,8 @@ async fn until_running(host: &SystemdHost) -> String {
     until("the job runs", || async {
         let stubs = host.get("/v1/job/web/allocations").await?;
         let running = |stub: &&Value| {
-            let state = |task: &str| stub["TaskStates"][task]["State"] == "running";
-            stub["ClientStatus"] == "running" && state("server") && state("helper")
+            let is_task_running = |task: &str| stub["TaskStates"][task]["State"] == "running";
+            stub["ClientStatus"] == "running" && is_task_running("server") && is_task_running("helper")
         };
         let found = stubs.as_array().filter(|stubs| stubs.len() == 1).and_then(|stubs| stubs.iter().find(running));
         match found {
@@ -73,8 +73,8 @@ async fn until_running(host: &SystemdHost) -> String {
     .await
 }
 
-async fn host_shutdown(lab: Lab, supervisor: &str, verb: &str) {
-    let agent = format!(
+async fn host_shutdown(lab: Lab, supervisor: &str, systemctl_command: &str) {
+    let agent_config = format!(
         "server {{\n  enabled = true\n}}\n\
          client {{\n  enabled = true\n  supervisor = \"{supervisor}\"\n  max_kill_timeout = \"5m\"\n}}\n\
          plugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n"
@@ -85,7 +85,7 @@ async fn host_shutdown(lab: Lab, supervisor: &str, verb: &str) {
         "mkdir -p {directory} && printf '[Service]\\nTimeoutStopSec=10\\nStandardOutput=append:/lab/own/agent.log\\nStandardError=append:/lab/own/agent.log\\n' >{directory}/hurry.conf"
     );
     host.sh(&short_timeout).await;
-    host.start_agent(&agent).await;
+    host.start_agent(&agent_config).await;
     until("the job is registered", || async {
         host.call::<Value>(Request::put("/v1/jobs").json(&job()).unwrap()).await.map(drop)
     })
@@ -100,7 +100,7 @@ async fn host_shutdown(lab: Lab, supervisor: &str, verb: &str) {
     started.sort();
     assert_eq!(started, ["helper up", "server up"], "an agent restart does not affect its tasks");
 
-    host.sh(&format!("systemctl {verb}")).await;
+    host.sh(&format!("systemctl {systemctl_command}")).await;
     until("the node accepts no placements while its tasks stop", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "initializing" { Ok(()) } else { Err(nodes.to_string()) }
@@ -111,14 +111,11 @@ async fn host_shutdown(lab: Lab, supervisor: &str, verb: &str) {
     let expected = ["server ended", "helper ended", "cleanup ran", "cleanup found the data"];
     assert_eq!(recorded_lines(&host)[2..], expected, "{}", host.sh("tail -n50 /lab/own/agent.log").await);
 
-    host.start_agent(&agent).await;
+    host.start_agent(&agent_config).await;
     assert_eq!(until_running(&host).await, id, "the same allocation runs again");
     host.sh(&format!("test -e /lab/own/data/alloc/{id}/alloc/data/kept")).await;
-    let recorded_lines = until_recorded(&host, 8).await;
-    assert!(
-        recorded_lines.len() == 8 && recorded_lines[6..].iter().all(|line| line.ends_with(" up")),
-        "both have restarted: {recorded_lines:?}"
-    );
+    let lines = until_recorded(&host, 8).await;
+    assert!(lines.len() == 8 && lines[6..].iter().all(|line| line.ends_with(" up")), "both have restarted: {lines:?}");
 }
 
 #[test]
@@ -137,14 +134,14 @@ fn drain_on_shutdown_drains_on_service_stop_but_not_on_restart() {
 }
 
 async fn drain_on_shutdown(lab: Lab) {
-    let first = units::boot(&lab, units::AGENT).await;
+    let first = units::boot(&lab, units::AGENT_CONFIG).await;
     let second = SystemdHost::boot(&lab, "second").await;
-    let client = format!(
+    let client_block = format!(
         "client {{\n  servers = [\"{}:4647\"]\n  drain_on_shutdown {{\n    deadline = \"5m\"\n  }}\n",
         first.address()
     );
-    let client_only = units::AGENT.replace("server {\n  enabled = true\n}\n", "leave_on_interrupt = true\n");
-    second.start_agent(&client_only.replace("client {\n", &client)).await;
+    let client_only = units::AGENT_CONFIG.replace("server {\n  enabled = true\n}\n", "leave_on_interrupt = true\n");
+    second.start_agent(&client_only.replace("client {\n", &client_block)).await;
     let node = until("the second node is ready", || async {
         let nodes = first.get("/v1/nodes").await?;
         let ready = nodes

@@ -5,7 +5,7 @@ use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, with_lab};
 use nomadd_tests::until;
 
-const AGENT: &str = r#"data_dir = "/tmp/data"
+const AGENT_CONFIG: &str = r#"data_dir = "/tmp/data"
 server {
   enabled = true
 }
@@ -57,7 +57,7 @@ async fn full_disk(lab: Lab) {
     let large = registry.push("large:1", "head -c 40000000 /dev/urandom > large", &[]);
     // The image store keeps 256 MB free. The disk is a tmpfs, so what a task writes to it counts as the task's memory.
     host.mount_tmpfs("/tmp/small", 280);
-    host.write_file("agent.hcl", AGENT);
+    host.write_file("agent.hcl", AGENT_CONFIG);
     host.start_agent("agent", "-config=/tmp/agent.hcl");
 
     let alloc_status = run_to_completion(&host, "large", &job("large", &large, "true")).await;

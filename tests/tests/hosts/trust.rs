@@ -59,9 +59,9 @@ async fn untrusted_peers(lab: Lab) {
     ctl_in("foreign", "tls ca create");
     ctl_in("foreign", "tls cert create -client");
     let key = ctl_in("ca", "operator gossip keyring generate");
-    let encrypt = |key: &str| format!("  encrypt = \"{}\"\n", key.trim());
+    let encrypt_setting = |key: &str| format!("  encrypt = \"{}\"\n", key.trim());
     let server_tls = tls_block("ca", "ca", "server");
-    first.write_file("agent.hcl", &server_config("s1", 1, &encrypt(&key), &server_tls));
+    first.write_file("agent.hcl", &server_config("s1", 1, &encrypt_setting(&key), &server_tls));
     first.start_agent("agent", "-config=/tmp/agent.hcl");
     let _client = start_agent(&lab, "c1", &client_config("c1", &tls_block("ca", "ca", "client")));
     let node_count = || async {
@@ -85,7 +85,8 @@ async fn untrusted_peers(lab: Lab) {
     assert_eq!(node_count().await, Ok(1), "an untrusted client registered");
 
     // A server with the gossip key and a client certificate joins gossip but not Raft.
-    let impostor = start_agent(&lab, "s7", &server_config("s7", 0, &encrypt(&key), &tls_block("ca", "ca", "client")));
+    let impostor =
+        start_agent(&lab, "s7", &server_config("s7", 0, &encrypt_setting(&key), &tls_block("ca", "ca", "client")));
     until("the agent responds", || impostor.get("/v1/agent/self")).await;
     impostor.join_with_retry("10.77.0.1").await;
     until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
@@ -93,26 +94,26 @@ async fn untrusted_peers(lab: Lab) {
     assert_eq!(peers["Servers"].as_array().unwrap().len(), 1, "{peers}");
 
     // Servers with a different gossip key, and without one.
-    let dropped = || async {
+    let dropped_packets = || async {
         let agent_info = first.ctl(&["agent-info"]).await.expect_ok();
         nomadd_tests::ctl::parse_value(&agent_info, "packets_dropped").parse::<u64>().unwrap()
     };
-    let before = dropped().await;
+    let before = dropped_packets().await;
     let other_key = ctl_in("ca", "operator gossip keyring generate");
-    let wrong_key = start_agent(&lab, "s8", &server_config("s8", 0, &encrypt(&other_key), &server_tls));
+    let wrong_key = start_agent(&lab, "s8", &server_config("s8", 0, &encrypt_setting(&other_key), &server_tls));
     let no_key = start_agent(&lab, "s9", &server_config("s9", 0, "", &server_tls));
     for (outsider, message) in [(&wrong_key, "`encrypt`"), (&no_key, "set `encrypt`")] {
         until("the agent responds", || outsider.get("/v1/agent/self")).await;
         outsider.until_join_fails("10.77.0.1", message).await;
     }
     until("undecryptable packets are counted", || async {
-        let count = dropped().await;
+        let count = dropped_packets().await;
         if count > before { Ok(()) } else { Err(count) }
     })
     .await;
 
     // A server with the right key and certificate is admitted, and the key is rotated while both run.
-    let second = start_agent(&lab, "s2", &server_config("s2", 0, &encrypt(&key), &server_tls));
+    let second = start_agent(&lab, "s2", &server_config("s2", 0, &encrypt_setting(&key), &server_tls));
     until("the agent responds", || second.get("/v1/agent/self")).await;
     second.join_with_retry("10.77.0.1").await;
     until("s2 becomes a Raft peer", || async {

@@ -7,11 +7,11 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-pub const AGENT: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  supervisor = \"systemd\"\n}\n\
+pub const AGENT_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  supervisor = \"systemd\"\n}\n\
     plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
 /// A job with one group of these tasks, each a shell script.
-pub fn job(id: &str, kind: &str, tasks: &[(&str, &str)]) -> Value {
+pub fn job(id: &str, job_type: &str, tasks: &[(&str, &str)]) -> Value {
     let task = |(name, script): &(&str, &str)| {
         json!({
             "Name": name, "Driver": "raw_exec", "KillTimeout": 1_000_000_000_u64,
@@ -21,7 +21,7 @@ pub fn job(id: &str, kind: &str, tasks: &[(&str, &str)]) -> Value {
         })
     };
     json!({ "Job": {
-        "ID": id, "Name": id, "Type": kind, "Datacenters": ["*"],
+        "ID": id, "Name": id, "Type": job_type, "Datacenters": ["*"],
         "TaskGroups": [{
             "Name": "g", "Count": 1,
             "RestartPolicy": { "Attempts": 0, "Mode": "fail", "Interval": 60_000_000_000_u64, "Delay": 1_000_000_000 },
@@ -40,9 +40,9 @@ fn percent_encode(text: &str) -> String {
         .collect()
 }
 
-pub async fn boot(lab: &Lab, agent: &str) -> SystemdHost {
+pub async fn boot(lab: &Lab, agent_config: &str) -> SystemdHost {
     let host = SystemdHost::boot(lab, "host").await;
-    host.start_agent(agent).await;
+    host.start_agent(agent_config).await;
     until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(format!("{nodes}; {}", host.agent_log().await)) }
@@ -57,9 +57,9 @@ pub async fn register(host: &SystemdHost, job: &Value) {
 }
 
 /// Waits until the only allocation of a job has this status, and returns it.
-pub async fn until_status(host: &SystemdHost, id: &str, status: &str) -> Value {
-    until(&format!("{id} is {status}"), || async {
-        let stubs = host.get(&format!("/v1/job/{}/allocations", percent_encode(id))).await?;
+pub async fn until_status(host: &SystemdHost, job_id: &str, status: &str) -> Value {
+    until(&format!("{job_id} is {status}"), || async {
+        let stubs = host.get(&format!("/v1/job/{}/allocations", percent_encode(job_id))).await?;
         match stubs.as_array().and_then(|stubs| stubs.iter().find(|stub| stub["ClientStatus"] == status)) {
             Some(stub) => Ok(stub.clone()),
             None => Err(format!("{stubs}; {}", host.agent_log().await)),
@@ -69,7 +69,7 @@ pub async fn until_status(host: &SystemdHost, id: &str, status: &str) -> Value {
 }
 
 /// A task's most recent event of this type.
-pub fn event<'a>(allocation: &'a Value, task: &str, kind: &str) -> &'a Value {
+pub fn last_event<'a>(allocation: &'a Value, task: &str, kind: &str) -> &'a Value {
     let events = allocation["TaskStates"][task]["Events"].as_array().unwrap();
     events.iter().rev().find(|event| event["Type"] == kind).unwrap_or_else(|| panic!("no {kind}: {allocation}"))
 }
@@ -82,18 +82,18 @@ fn short_id(allocation: &Value) -> String {
 /// Waits until a task has exactly one unit, and returns its name. An allocation is running as soon as one of its tasks
 /// is.
 pub async fn until_unit(host: &SystemdHost, allocation: &Value, task: &str) -> String {
-    let short = short_id(allocation);
+    let id_prefix = short_id(allocation);
     until("a task has its unit", || async {
         let mut found = Vec::new();
         for unit in host.task_units().await {
             let fields = host.unit_property(&unit, "LogExtraFields").await;
-            if unit.contains(&short) && fields.split(' ').any(|field| field == format!("NOMAD_TASK={task}")) {
+            if unit.contains(&id_prefix) && fields.split(' ').any(|field| field == format!("NOMAD_TASK={task}")) {
                 found.push(unit);
             }
         }
         match found.as_slice() {
             [unit] => Ok(unit.clone()),
-            _ => Err(format!("units of {task} in {short}: {found:?}")),
+            _ => Err(format!("units of {task} in {id_prefix}: {found:?}")),
         }
     })
     .await
@@ -105,7 +105,7 @@ fn a_task_is_a_unit_with_its_limits_and_its_exit_is_reported() {
 }
 
 async fn limits_and_exits(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     register(&host, &job("web", "service", &[("server", "exec sleep 100000")])).await;
     let allocation = until_status(&host, "web", "running").await;
     let unit = until_unit(&host, &allocation, "server").await;
@@ -119,16 +119,19 @@ async fn limits_and_exits(lab: Lab) {
     assert!(description.contains("task server of web.g") && description.contains(allocation["ID"].as_str().unwrap()));
     // The limits as the kernel reports them for the process.
     let path = host.unit_property(&unit, "ControlGroup").await;
-    let limit = format!(
+    let read_limit_command = format!(
         "cat /sys/fs/cgroup/memory{path}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{path}/memory.max"
     );
-    assert_eq!(host.sh(&limit).await.trim(), (32 << 20).to_string());
+    assert_eq!(host.sh(&read_limit_command).await.trim(), (32 << 20).to_string());
     let first_pid = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
-    let check = format!("pid={first_pid}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
-    let process_info = until("the shell has exec'd the command", || async { let output = host.sh(&check).await; if output.starts_with("sleep 100000") { Ok(output) } else { Err(output) } })
+    let inspect_command = format!("pid={first_pid}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
+    let process_info = until("the shell has exec'd the command", || async {
+        let output = host.sh(&inspect_command).await;
+        if output.starts_with("sleep 100000") { Ok(output) } else { Err(output) }
+    })
     .await;
-    let memory = process_info.lines().find(|line| line.contains(":memory:")).map_or(&*process_info, |line| line);
-    assert!(memory.contains(&unit), "the task is not in its unit: {process_info}");
+    let memory_cgroup = process_info.lines().find(|line| line.contains(":memory:")).map_or(&*process_info, |line| line);
+    assert!(memory_cgroup.contains(&unit), "the task is not in its unit: {process_info}");
     // Neither the command nor the environment is in the unit.
     let unit_properties = host.sh(&format!("systemctl show {unit}; systemctl cat {unit}")).await;
     assert!(
@@ -146,7 +149,7 @@ async fn limits_and_exits(lab: Lab) {
     }
     for (id, _, code, signal, out_of_memory) in exits {
         let allocation = until_status(&host, id, "failed").await;
-        let details = &event(&allocation, "t", "Terminated")["Details"];
+        let details = &last_event(&allocation, "t", "Terminated")["Details"];
         let reported = (details["exit_code"].as_str(), details["oom_killed"].as_str());
         let oom = out_of_memory.to_string();
         // A shell exits with 137 when the kernel kills its child.
@@ -185,7 +188,7 @@ async fn limits_and_exits(lab: Lab) {
         if state["State"] != "dead" {
             return Err(state.to_string());
         }
-        let details = &event(&allocation, "t", "Terminated")["Details"];
+        let details = &last_event(&allocation, "t", "Terminated")["Details"];
         assert_eq!(details["signal"], "9");
         assert_eq!(details["exit_message"], "killed: it did not exit within its kill_timeout");
         Ok(())
@@ -205,13 +208,13 @@ fn exec_task_runs_as_an_isolated_unit_and_outlives_the_agent() {
 }
 
 async fn isolated_task(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let script = "trap 'exit 3' USR1; echo up $$ $(id -un) $(ls -d /root /home 2>/dev/null) \
         $(cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null); \
         while :; do sleep 0.1; done";
-    let mut inside = job("inside", "service", &[("t", script)]);
-    inside["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
-    register(&host, &inside).await;
+    let mut exec_job = job("inside", "service", &[("t", script)]);
+    exec_job["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
+    register(&host, &exec_job).await;
     let allocation = until_status(&host, "inside", "running").await;
     let unit = until_unit(&host, &allocation, "t").await;
     let path = host.unit_property(&unit, "ControlGroup").await;
@@ -223,8 +226,9 @@ async fn isolated_task(lab: Lab) {
     let list_pids = format!("cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs')");
     let pids = host.sh(&list_pids).await;
     let pid = pids.split_whitespace().next().unwrap().to_owned();
-    let file = "cat /sys/fs/cgroup/memory{}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{}/memory.max";
-    assert_eq!(host.sh(&file.replace("{}", &path)).await.trim(), (32 << 20).to_string());
+    let read_limit_command =
+        "cat /sys/fs/cgroup/memory{}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{}/memory.max";
+    assert_eq!(host.sh(&read_limit_command.replace("{}", &path)).await.trim(), (32 << 20).to_string());
     host.kill_agent().await;
     until_status(&host, "inside", "running").await;
     assert!(host.sh(&list_pids).await.split_whitespace().any(|candidate| candidate == pid), "the task keeps its PID");
@@ -236,7 +240,7 @@ async fn isolated_task(lab: Lab) {
         if state["State"] != "dead" {
             return Err(state.to_string());
         }
-        assert_eq!(event(&allocation, "t", "Terminated")["Details"]["exit_code"], "3");
+        assert_eq!(last_event(&allocation, "t", "Terminated")["Details"]["exit_code"], "3");
         Ok(())
     })
     .await;
@@ -248,7 +252,7 @@ fn unit_names_of_invalid_or_similar_ids_do_not_collide() {
 }
 
 async fn unit_names(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let long = "x".repeat(300);
     let ids = ["web", "web-api", "web_api", "a/b", "größe-ж", "memory", "ж", &long];
     for id in ids {
@@ -281,18 +285,18 @@ fn tasks_survive_agent_dbus_and_systemd_restarts_and_only_orphans_are_removed() 
 }
 
 async fn restarts(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let script = "trap 'exit 3' USR1; echo $$ >>/lab/own/pids; while :; do sleep 0.1; done";
     register(&host, &job("stays", "service", &[("t", script)])).await;
     let allocation = until_status(&host, "stays", "running").await;
     let unit = until_unit(&host, &allocation, "t").await;
-    let node = allocation["NodeID"].as_str().unwrap();
-    let fields = |node: &str, allocation: &str| {
-        let fields = [format!("NODE_ID={node}"), format!("ALLOC_ID={allocation}"), "TASK=t".to_owned()];
+    let node_id = allocation["NodeID"].as_str().unwrap();
+    let fields = |node_id: &str, allocation: &str| {
+        let fields = [format!("NODE_ID={node_id}"), format!("ALLOC_ID={allocation}"), "TASK=t".to_owned()];
         fields.map(|field| format!("-p LogExtraFields=NOMAD_{field}")).join(" ")
     };
     // One orphan of this node, and two units that belong to others.
-    let orphan_fields = fields(node, "00000000-1111-2222-3333-444444444444");
+    let orphan_fields = fields(node_id, "00000000-1111-2222-3333-444444444444");
     let foreign_fields = fields("11111111-1111-2222-3333-444444444444", "00000000-1111-2222-3333-444444444444");
     let (orphan, foreign, unlabelled) = ("j.g.t.aaaaaaaaaaaa.0", "j.g.t.bbbbbbbbbbbb.0", "j.g.t.cccccccccccc.0");
     for (name, fields) in [(orphan, &*orphan_fields), (foreign, &*foreign_fields), (unlabelled, "")] {
@@ -309,8 +313,9 @@ async fn restarts(lab: Lab) {
     .await;
 
     // Isolating another target stops every unit that it does not want, including the agent.
-    let target = "printf '[Unit]\\nRequires=basic.target\\nAllowIsolate=yes\\n' >/run/systemd/system/quiet.target";
-    host.sh(&format!("{target} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
+    let create_target_command =
+        "printf '[Unit]\\nRequires=basic.target\\nAllowIsolate=yes\\n' >/run/systemd/system/quiet.target";
+    host.sh(&format!("{create_target_command} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
     assert!(host.task_units().await.contains(&unit), "the task's unit was stopped");
     host.sh("systemctl start nomadd").await;
     until_status(&host, "stays", "running").await;
@@ -330,7 +335,7 @@ async fn restarts(lab: Lab) {
     let signal = Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" }));
     let _: Value = host.call(signal.unwrap()).await.unwrap();
     let failed = until_status(&host, "stays", "failed").await;
-    assert_eq!(event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
+    assert_eq!(last_event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
 }
 
 #[test]
@@ -339,12 +344,12 @@ fn agent_with_a_new_state_dir_logs_untracked_units() {
 }
 
 async fn new_state_dir(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     register(&host, &job("web", "service", &[("t", "exec sleep 10000")])).await;
     let allocation = until_status(&host, "web", "running").await;
     let unit = until_unit(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
-    host.start_agent(&AGENT.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
+    host.start_agent(&AGENT_CONFIG.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
     until("the log explains how to stop the unit", || async {
         let log = host.agent_log().await;
         if log.contains(&format!("systemctl stop {unit}")) { Ok(()) } else { Err(log) }
@@ -359,13 +364,13 @@ fn executor_crash_kills_its_task_and_is_reported() {
 }
 
 async fn executor_crash(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     register(&host, &job("web", "service", &[("t", "setsid sleep 10000 & exec sleep 10000")])).await;
     let allocation = until_status(&host, "web", "running").await;
     let unit = until_unit(&host, &allocation, "t").await;
     host.sh(&format!("systemctl kill -s KILL --kill-whom=main {unit}")).await;
     let failed = until_status(&host, "web", "failed").await;
-    let details = &event(&failed, "t", "Terminated")["Details"];
+    let details = &last_event(&failed, "t", "Terminated")["Details"];
     assert_eq!(details["exit_message"], "the task's executor died, so the task was killed", "{details}");
     until("the task's processes and unit are removed", || async {
         let remaining = (host.sh("pgrep -x sleep; true").await, host.task_units().await);
@@ -380,7 +385,7 @@ fn watchdog_restarts_a_hung_agent_and_tasks_keep_running() {
 }
 
 async fn watchdog(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let script = "echo $$ >>/lab/own/pids; exec sleep 10000";
     register(&host, &job("stays", "service", &[("t", script)])).await;
     until_status(&host, "stays", "running").await;
@@ -388,12 +393,12 @@ async fn watchdog(lab: Lab) {
     let short_watchdog =
         format!("mkdir {directory} && printf '[Service]\\nWatchdogSec=10\\n' >{directory}/sooner.conf");
     host.sh(&format!("{short_watchdog} && systemctl daemon-reload && systemctl restart nomadd")).await;
-    let before = host.unit_property("nomadd", "MainPID").await;
+    let old_pid = host.unit_property("nomadd", "MainPID").await;
     host.sh("systemctl kill -s STOP --kill-whom=main nomadd").await;
     until("systemd has restarted the agent", || async {
         let (state, pid) =
             (host.unit_property("nomadd", "ActiveState").await, host.unit_property("nomadd", "MainPID").await);
-        if state == "active" && pid != before && pid != "0" { Ok(()) } else { Err((state, pid)) }
+        if state == "active" && pid != old_pid && pid != "0" { Ok(()) } else { Err((state, pid)) }
     })
     .await;
     until_status(&host, "stays", "running").await;
@@ -407,7 +412,7 @@ fn reload_changes_the_log_level() {
 }
 
 async fn reload_log_level(lab: Lab) {
-    let host = boot(&lab, &format!("log_level = \"ERROR\"\n{AGENT}")).await;
+    let host = boot(&lab, &format!("log_level = \"ERROR\"\n{AGENT_CONFIG}")).await;
     let file = host.path("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("ERROR", "INFO")).unwrap();
@@ -422,18 +427,18 @@ async fn reload_log_level(lab: Lab) {
 }
 
 #[test]
-fn a_lost_bus_is_reported_and_tasks_keep_running() {
+fn dbus_outage_is_reported_and_tasks_keep_running() {
     with_lab(no_bus);
 }
 
 async fn no_bus(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     register(&host, &job("stays", "service", &[("t", "exec sleep 10000")])).await;
     until_status(&host, "stays", "running").await;
     host.sh("systemctl stop dbus.socket dbus.service").await;
     register(&host, &job("cannot", "batch", &[("t", "true")])).await;
     let allocation = until_status(&host, "cannot", "failed").await;
-    let text = event(&allocation, "t", "Driver Failure")["DisplayMessage"].to_string();
+    let text = last_event(&allocation, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot start the task as systemd unit cannot.g.t."), "{text}");
     assert!(text.contains("D-Bus or systemd does not respond"), "{text}");
     until_status(&host, "stays", "running").await;
@@ -450,15 +455,15 @@ fn tasks_run_without_units_when_dbus_cannot_pass_sockets() {
 }
 
 async fn no_fd_passing(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     register(&host, &job("before", "service", &[("t", "exec sleep 10000")])).await;
-    let before = until_status(&host, "before", "running").await;
-    let unit = until_unit(&host, &before, "t").await;
+    let allocation = until_status(&host, "before", "running").await;
+    let unit = until_unit(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     // This blocks passing file descriptors over the bus, as SELinux may.
     let limit = "<busconfig><limit name=\"max_message_unix_fds\">0</limit></busconfig>";
     host.sh(&format!("echo '{limit}' >/etc/dbus-1/system-local.conf && systemctl reload dbus.service")).await;
-    host.start_agent(&AGENT.replace("  supervisor = \"systemd\"\n", "")).await;
+    host.start_agent(&AGENT_CONFIG.replace("  supervisor = \"systemd\"\n", "")).await;
     until_status(&host, "before", "running").await;
     register(&host, &job("after", "service", &[("t", "exec sleep 10000")])).await;
     until_status(&host, "after", "running").await;
@@ -476,7 +481,7 @@ fn agent_refuses_to_start_in_a_private_mount_namespace() {
 }
 
 async fn private_mounts(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let directory = "/run/systemd/system/nomadd.service.d";
     let harden = format!("mkdir {directory} && printf '[Service]\\nProtectSystem=yes\\n' >{directory}/harden.conf");
     // systemd keeps retrying the start.
@@ -495,7 +500,7 @@ fn task_output_is_copied_to_the_journal_with_job_fields() {
 }
 
 async fn journal(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let script = "echo fine; echo broken >&2; printf 'the end'";
     register(&host, &job("web", "batch", &[("t", script)])).await;
     let allocation = until_status(&host, "web", "complete").await;
@@ -536,11 +541,11 @@ async fn journal(lab: Lab) {
     until("every line is in the journal or reported as only in the file", || async {
         let printed = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=flood", "SYSLOG_IDENTIFIER=t"]);
         let printed = printed.await.stdout;
-        let missing =
+        let parse_skipped_count =
             |line: &str| line.strip_prefix("nomadd: ")?.strip_suffix(" lines only in the file")?.parse::<usize>().ok();
-        let reported: usize = printed.lines().filter_map(missing).sum();
+        let skipped: usize = printed.lines().filter_map(parse_skipped_count).sum();
         let in_journal = printed.lines().filter(|line| line.parse::<u32>().is_ok()).count();
-        if in_journal + reported == 50_000 { Ok(()) } else { Err((in_journal, reported)) }
+        if in_journal + skipped == 50_000 { Ok(()) } else { Err((in_journal, skipped)) }
     })
     .await;
 }
@@ -551,23 +556,24 @@ fn a_foreign_unit_with_the_same_name_is_left_alone_and_reported() {
 }
 
 async fn unit_name_conflict(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     let mut body = job("web", "service", &[("t", "exec sleep 10000")]);
     body["Job"]["TaskGroups"][0]["RestartPolicy"] =
         json!({ "Attempts": 9, "Mode": "fail", "Interval": 600_000_000_000_u64, "Delay": 1_000_000 });
     register(&host, &body).await;
     let allocation = until_status(&host, "web", "running").await;
-    let (id, short) = (allocation["ID"].as_str().unwrap().to_owned(), short_id(&allocation));
-    let restart_path = format!("/v1/client/allocation/{id}/restart"); let restart = || Request::put(restart_path.clone()).json(&json!({})).unwrap();
+    let (id, id_prefix) = (allocation["ID"].as_str().unwrap().to_owned(), short_id(&allocation));
+    let restart_path = format!("/v1/client/allocation/{id}/restart");
+    let restart = || Request::put(restart_path.clone()).json(&json!({})).unwrap();
 
     // Another unit has the next name, so the task uses its fallback name.
-    let unit_name = |attempt: u32| format!("web.g.t.{short}.{attempt}.service");
+    let unit_name = |attempt: u32| format!("web.g.t.{id_prefix}.{attempt}.service");
     host.sh(&format!("systemd-run --unit {} sleep 10000", unit_name(1))).await;
     let _: Value = host.call(restart()).await.unwrap();
-    let second = until("the task runs under its fallback name", || async {
+    let fallback_unit = until("the task runs under its fallback name", || async {
         let units = host.task_units().await;
-        let second = units.iter().find(|unit| unit.starts_with("web.g.t_") && unit.ends_with(".1.service"));
-        second.cloned().ok_or(units)
+        let fallback_unit = units.iter().find(|unit| unit.starts_with("web.g.t_") && unit.ends_with(".1.service"));
+        fallback_unit.cloned().ok_or(units)
     })
     .await;
     until("the API reports the task as running", || async {
@@ -578,7 +584,7 @@ async fn unit_name_conflict(lab: Lab) {
     .await;
 
     // With both names taken the event names the conflict, and the next attempt has a new name.
-    let taken_names = [unit_name(2), second.replace(".1.service", ".2.service")];
+    let taken_names = [unit_name(2), fallback_unit.replace(".1.service", ".2.service")];
     for unit in &taken_names {
         host.sh(&format!("systemd-run --unit {unit} sleep 10000")).await;
     }
@@ -590,8 +596,8 @@ async fn unit_name_conflict(lab: Lab) {
     .await;
     until("an event names the conflicting unit", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
-        let reported = format!("systemd unit {} exists and belongs to another task", unit_name(2));
-        if found.contains(&reported) { Ok(()) } else { Err(found) }
+        let expected = format!("systemd unit {} exists and belongs to another task", unit_name(2));
+        if found.contains(&expected) { Ok(()) } else { Err(found) }
     })
     .await;
     for unit in taken_names.iter().chain([&unit_name(1)]) {

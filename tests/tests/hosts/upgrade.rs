@@ -34,22 +34,26 @@ async fn upgrade(lab: Lab) {
     for (index, server) in cluster.servers.iter().enumerate() {
         restart_as_next_release(server).await;
         cluster.wait_for_voters(3).await;
-        let outdated_names: Vec<String> = cluster.servers[index + 1..].iter().map(|host| format!("{}.global", host.name())).collect(); if !outdated_names.is_empty() {
-            let refused = until("the new command is rejected, naming the servers to upgrade", || async {
+        let outdated_names: Vec<String> =
+            cluster.servers[index + 1..].iter().map(|host| format!("{}.global", host.name())).collect();
+        if !outdated_names.is_empty() {
+            let rejection = until("the new command is rejected, naming the servers to upgrade", || async {
                 // Repeated on each attempt, since leadership may have moved, even to a server of the old release.
                 make_leader(&cluster, &cluster.servers[0]).await;
                 match submit_note(&cluster.servers[0], "too early").await {
-                    Err(refused)
-                        if outdated_names.iter().all(|name| refused.contains(&format!("{name} supports command sets up to 2"))) =>
+                    Err(rejection)
+                        if outdated_names
+                            .iter()
+                            .all(|name| rejection.contains(&format!("{name} supports command sets up to 2"))) =>
                     {
-                        Ok(refused)
+                        Ok(rejection)
                     }
                     other => Err(format!("{other:?}")),
                 }
             })
             .await;
-            assert!(refused.contains("needs command set 3"), "{refused}");
-            assert!(!refused.contains("s1.global") || index > 0, "{refused}");
+            assert!(rejection.contains("needs command set 3"), "{rejection}");
+            assert!(!rejection.contains("s1.global") || index > 0, "{rejection}");
         }
         assert_undisturbed(&cluster, &writer, &format!("the upgrade of {}", server.name())).await;
     }
@@ -69,9 +73,9 @@ async fn upgrade(lab: Lab) {
     // Downgrades are refused: a server of the previous release exits with the reason and leaves its data unchanged.
     let downgraded = &cluster.servers[2];
     LabCluster::stop_agent(downgraded).await;
-    let refused = downgraded.run(&["env", "-C", "/tmp", "nomadd", "agent", "-config=/tmp/agent.hcl"]).await;
-    assert_eq!(refused.code, 1, "{refused:?}");
-    assert!(refused.stderr.contains("needs command set 3 of a newer release"), "{refused:?}");
+    let rejection = downgraded.run(&["env", "-C", "/tmp", "nomadd", "agent", "-config=/tmp/agent.hcl"]).await;
+    assert_eq!(rejection.code, 1, "{rejection:?}");
+    assert!(rejection.stderr.contains("needs command set 3 of a newer release"), "{rejection:?}");
     LabCluster::start_agent(downgraded);
     assert_undisturbed(&cluster, &writer, "a downgrade attempt").await;
 

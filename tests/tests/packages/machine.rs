@@ -18,10 +18,10 @@ use crate::{build_package, is_installed, is_root, repo_root, run_ok};
 const TIMEOUT: Duration = Duration::from_secs(5400);
 
 /// Copies what the machine needs into a directory.
-async fn prepare_guest_files(directory: &Path, work: &Path) {
+async fn prepare_guest_files(directory: &Path, work_dir: &Path) {
     run_ok(Command::new("cp").arg("-rT").arg(repo_root().join("tests/debian")).arg(directory));
-    let old = build_package("deb", "0.9.0", work);
-    let new = repack_as_next_version(&old, work);
+    let old = build_package("deb", "0.9.0", work_dir);
+    let new = repack_as_next_version(&old, work_dir);
     for (name, package) in [("old", &*old), ("new", Path::new(&new))] {
         let directory = directory.join("packages").join(name);
         fs::create_dir_all(&directory).unwrap();

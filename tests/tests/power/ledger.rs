@@ -31,7 +31,7 @@ struct Records {
     acknowledged_values: BTreeMap<Key, Option<String>>,
     /// Unacknowledged values. The server may have either this or the acknowledged value.
     in_flight_writes: BTreeMap<Key, Option<String>>,
-    acknowledged: u64,
+    acknowledged_count: u64,
     sequence: u64,
     failure: Option<String>,
     failures_expected: bool,
@@ -68,7 +68,7 @@ impl Ledger {
                 Ok(Ok(_)) => {
                     records.in_flight_writes.remove(&key);
                     records.acknowledged_values.insert(key, value);
-                    records.acknowledged += 1;
+                    records.acknowledged_count += 1;
                 }
                 Ok(Err(_)) if records.failures_expected => return,
                 Ok(Err(error)) => return records.failure = Some(format!("{key:?}: {error:?}")),
@@ -85,10 +85,10 @@ impl Ledger {
             if let Some(failure) = &records.failure {
                 panic!("a write failed: {failure}\n{}", console());
             }
-            if records.acknowledged >= target {
+            if records.acknowledged_count >= target {
                 Ok(())
             } else {
-                Err(format!("{} of {target}\n{}", records.acknowledged, console()))
+                Err(format!("{} of {target}\n{}", records.acknowledged_count, console()))
             }
         })
         .await;
@@ -100,7 +100,7 @@ impl Ledger {
     }
     /// How many writes were acknowledged.
     pub fn acknowledged(&self) -> u64 {
-        self.records().acknowledged
+        self.records().acknowledged_count
     }
     /// The number of writes in flight.
     pub fn in_flight(&self) -> usize {

@@ -114,7 +114,7 @@ impl Server {
     /// Powers on and waits until the server serves. If the agent exits, the error is the tail of the console.
     pub async fn boot(&mut self) -> Result<(), String> {
         self.boots += 1;
-        let hardware = VmConfig {
+        let vm_config = VmConfig {
             kernel: self.kernel.image(),
             initrd: self.initrd.clone(),
             kernel_args: String::new(),
@@ -126,9 +126,9 @@ impl Server {
             port_forwards: vec![(self.port, 4646)],
         };
         let console = self.directory.path().join(format!("console-{}", self.boots));
-        let mut machine = Vm::boot(&hardware, &console);
+        let mut machine = Vm::boot(&vm_config, &console);
         let api = api_client(self.port);
-        let served = until_with_timeout(TIMEOUT, "the server serves", || {
+        let boot_result = until_with_timeout(TIMEOUT, "the server serves", || {
             assert!(machine.is_running(), "the machine powered off: {}", machine.console_tail());
             let exit_output = machine.console().contains(EXIT_MESSAGE).then(|| machine.console_tail());
             let console_tail = machine.console_tail();
@@ -146,11 +146,11 @@ impl Server {
         })
         .await;
         self.machine = Some(machine);
-        served
+        boot_result
     }
 
     /// Cuts the power of the disk first, so that nothing more becomes durable, and then of the machine.
-    pub async fn cut(&mut self, timing: CutTiming, seed: u64) -> PowerCut {
+    pub async fn cut_power(&mut self, timing: CutTiming, seed: u64) -> PowerCut {
         match timing {
             CutTiming::Immediate => self.disk.cut_power(seed),
             CutTiming::AtFlush => self.disk.cut_power_at_flush(seed),

@@ -8,13 +8,13 @@ use nomadd_tests::ctl::parse_value;
 
 use super::cli_jobs::transcript::Session;
 
-async fn agent() -> Agent {
+async fn start_acl_agent() -> Agent {
     Agent::start(&["-dev"], "acl {\n  enabled = true\n}\n").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acl_commands_match_the_recording() {
-    let agent = agent().await;
+    let agent = start_acl_agent().await;
     let Some(mut session) = Session::open("07-acl", &agent) else { return };
     session.replay(&[1, 2, 3, 4]).await;
     for (number, token) in [(5, "ffffffff-aaaa-bbbb-cccc-dddddddddddd"), (6, "nonsense")] {
@@ -71,7 +71,7 @@ async fn run(agent: &Agent, token: &str, line: &str) -> nomadd_tests::ctl::Comma
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
-    let agent = agent().await;
+    let agent = start_acl_agent().await;
     let root = "0b5c2a0e-7c55-4a6b-9d0e-3f1f6f2c8a11";
     agent.write_file("secret", &format!("\u{feff}{root}\r\n"));
     assert_eq!(parse_value(&agent.ctl(&["acl", "bootstrap", "secret"]).await.expect_ok(), "Secret ID"), root);
@@ -94,23 +94,25 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
     assert_eq!(parse_value(&admin("acl role info -by-name ops").await, "ID"), role);
     admin("acl auth-method create -name=ci -type=jwt -max-token-ttl=10m -token-locality=local -config @method.json")
         .await;
-    assert!(agent.ctl(&["login", "-login-token", "@jwt"]).await.code(1).stderr.contains("no default auth method"));
+    assert!(
+        agent.ctl(&["login", "-login-token", "@jwt"]).await.expect_code(1).stderr.contains("no default auth method")
+    );
     assert_eq!(parse_value(&admin("acl auth-method update -default ci").await, "Max Token TTL"), "10m0s");
     let rule =
         parse_value(&admin("acl binding-rule create -auth-method=ci -bind-type=role -bind-name=none").await, "ID");
-    agent.ctl(&["login", "-login-token", "@jwt"]).await.code(1);
+    agent.ctl(&["login", "-login-token", "@jwt"]).await.expect_code(1);
     admin(&format!("acl binding-rule update -bind-name=${{value.team}} {rule}")).await;
     let token = parse_value(&run(&agent, "stale", "login -login-token @jwt").await.expect_ok(), "Secret ID");
 
     admin("kv put -flags=7 app/a#b blue").await;
     admin("kv put other hunter2").await;
     assert_eq!(run(&agent, &token, "kv get app/a#b").await.expect_ok(), "blue\n");
-    assert!(run(&agent, &token, "kv get other").await.code(1).stderr.contains("Permission denied"));
-    run(&agent, &token, "kv put app/a#b red").await.code(1);
+    assert!(run(&agent, &token, "kv get other").await.expect_code(1).stderr.contains("Permission denied"));
+    run(&agent, &token, "kv put app/a#b red").await.expect_code(1);
     agent
         .write_file("template", "{{ key \"app/a#b\" }} {{ keyOrDefault \"app/none\" \"x\" }} {{ len (tree \"app\") }}");
     assert_eq!(admin("template render template").await, "blue x 1");
-    assert!(run(&agent, root, "kv put -cas app/a#b red").await.code(1).stderr.contains("CAS failed"));
+    assert!(run(&agent, root, "kv put -cas app/a#b red").await.expect_code(1).stderr.contains("CAS failed"));
     let export = admin("kv export app/").await;
     assert_eq!(export, "[\n\t{\n\t\t\"key\": \"app/a#b\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"Ymx1ZQ==\"\n\t}\n]\n");
     agent.write_file("export.json", &export);
@@ -137,7 +139,7 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: installs npm's oidc-provider"]
 async fn login_completes_the_browser_flow_of_a_real_oidc_provider() {
-    let agent = agent().await;
+    let agent = start_acl_agent().await;
     let root = parse_value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
     let (port, callback) = (free_port().to_string(), format!("localhost:{}", free_port()));
     let redirect = format!("http://{callback}/oidc/callback");

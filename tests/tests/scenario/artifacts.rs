@@ -78,6 +78,6 @@ async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
     assert!(!agent.log().contains("hunter2"));
 
     agent.write_file("local.nomad.hcl", &job("local", "true", &block("file:///etc/passwd", "")));
-    let refused = agent.ctl(&["job", "run", "local.nomad.hcl"]).await.code(1);
+    let refused = agent.ctl(&["job", "run", "local.nomad.hcl"]).await.expect_code(1);
     assert!(refused.stderr.contains("download not supported for scheme 'file'"), "{refused:?}");
 }

@@ -89,7 +89,7 @@ async fn driver_config_errors_point_into_the_job_file() {
         let line = text.lines().position(|line| line.contains(misspelled)).unwrap() + 1;
         let (location, hint) = (format!("\nwrong.nomad.hcl:{line},"), format!("did you mean {valid:?}?\n  {line} | "));
         for (command, code) in [("validate", 1), ("plan", 255), ("run", 1)] {
-            let refused = agent.ctl(&["job", command, "wrong.nomad.hcl"]).await.code(code);
+            let refused = agent.ctl(&["job", command, "wrong.nomad.hcl"]).await.expect_code(code);
             assert!(refused.stderr.contains(&location) && refused.stderr.contains(&hint), "{command}: {refused:?}");
         }
     }
@@ -118,7 +118,7 @@ async fn fs_api_rejects_escaping_symlinks_and_fifos() {
         ("alloc/root/etc/passwd", "escapes the alloc directory"),
         ("../../../etc/passwd", "escapes the alloc directory"),
     ] {
-        let refused = agent.ctl(&["alloc", "fs", id, path]).await.code(1);
+        let refused = agent.ctl(&["alloc", "fs", id, path]).await.expect_code(1);
         assert!(refused.stderr.contains(fragment) && !refused.stdout.contains("root:"), "{path}: {refused:?}");
     }
 }

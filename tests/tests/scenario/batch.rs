@@ -50,8 +50,8 @@ async fn a_finished_batch_job_reruns_only_in_the_documented_ways() {
     let run = async |name: &str| agent.ctl(&["job", "run", "--wait", &format!("{name}.nomad.hcl")]).await;
     for (name, script, code, message) in [("good", "exit 0", 0, "had succeeded"), ("bad", "exit 3", 3, "had failed")] {
         agent.write_file(&format!("{name}.nomad.hcl"), &jobs::batch(name, 1, script));
-        run(name).await.code(code);
-        let rerun = run(name).await.code(125);
+        run(name).await.expect_code(code);
+        let rerun = run(name).await.expect_code(125);
         assert!(rerun.stderr.contains(message), "{rerun:?}");
         assert_eq!(agent.allocations(name).await.len(), 1, "{name}");
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// The timeout of each step on an emulated machine on a busy host.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-const AGENT: &str = "data_dir = \"/data/nomadd\"\nbind_addr = \"10.0.2.15\"\nserver {\n  enabled = true\n}\n\
+const AGENT_CONFIG: &str = "data_dir = \"/data/nomadd\"\nbind_addr = \"10.0.2.15\"\nserver {\n  enabled = true\n}\n\
     client {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n\
     plugin \"exec\" {\n  config {\n    no_pivot_root = true\n  }\n}\n";
 
@@ -40,11 +40,11 @@ async fn all_task_limits_are_applied_on_cgroup_v2() {
     initrd.add_binary("bin/nomadd-launcher", &binary("nomadd-launcher"));
     initrd.add_file("etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
     initrd.add_file("etc/group", b"root:x:0:\nnogroup:x:65534:\n");
-    initrd.add_file("etc/agent.hcl", AGENT.as_bytes());
+    initrd.add_file("etc/agent.hcl", AGENT_CONFIG.as_bytes());
     let archive = directory.path().join("initrd");
     initrd.write(&archive);
     let disk = Disk::ext4(640, directory.path());
-    let hardware = VmConfig {
+    let vm_config = VmConfig {
         kernel: kernel.image(),
         initrd: archive,
         kernel_args: String::new(),
@@ -55,7 +55,7 @@ async fn all_task_limits_are_applied_on_cgroup_v2() {
         reboot: OnReboot::PowerOff,
         port_forwards: vec![(port, 4646)],
     };
-    let machine = Vm::boot(&hardware, &directory.path().join("console"));
+    let machine = Vm::boot(&vm_config, &directory.path().join("console"));
     let call_api = async |request: Request| {
         let result = tokio::time::timeout(Duration::from_secs(20), api_client(port).call::<Value>(request)).await;
         result.map_err(|_| "no response".to_owned())?.map(|response| response.value).map_err(|error| error.to_string())

@@ -76,7 +76,7 @@ async fn rolling_updates_match_the_recording() {
         session.replay_with(number, &paused, &[]).await;
     }
     session.replay(&[30, 33, 34]).await;
-    let not_hex = agent.ctl(&["deployment", "status", "zzzz"]).await.code(1).stderr;
+    let not_hex = agent.ctl(&["deployment", "status", "zzzz"]).await.expect_code(1).stderr;
     assert!(not_hex.contains("Invalid UUID: encoding/hex: invalid byte: U+007A 'z'"), "{not_hex}");
     session.replay_with(39, &until_deployment(&agent, "roll", 8).await, &[]).await;
     session.replay(&[43, 44]).await;
@@ -272,7 +272,7 @@ async fn plan_status_and_wait_show_dependencies() {
         ),
     );
     let waiting_message = "The job waits for job \"first\" to be complete";
-    let plan = agent.ctl(&["job", "plan", "later"]).await.code(1).stdout;
+    let plan = agent.ctl(&["job", "plan", "later"]).await.expect_code(1).stdout;
     assert!(plan.contains(waiting_message), "{plan}");
     let mut later = agent.spawn_ctl("later", &["job", "run", "-wait", "later"]);
     later.wait_for_output(waiting_message).await;
@@ -289,9 +289,9 @@ async fn plan_status_and_wait_show_dependencies() {
     }
 
     batch("broken", batch_group("a", "", "exit 7") + &batch_group("b", "a", "true"));
-    agent.ctl(&["job", "run", "-wait", "broken"]).await.code(7);
+    agent.ctl(&["job", "run", "-wait", "broken"]).await.expect_code(7);
     batch("orphan", batch_group("a", "broken", "true"));
-    let orphan = agent.ctl(&["job", "run", "-wait", "orphan"]).await.code(2).stdout;
+    let orphan = agent.ctl(&["job", "run", "-wait", "orphan"]).await.expect_code(2).stdout;
     assert!(orphan.contains("will not run: it needs job \"broken\" to be complete"), "{orphan}");
 }
 
@@ -303,7 +303,7 @@ async fn plan_preserves_counts_and_status_links_to_the_ui() {
     agent.ctl(&["job", "run", "-detach", "web.hcl"]).await.expect_ok();
     agent.wait_for_allocations("web", "both are placed", |allocations| allocations.len() == 2).await;
     agent.write_file("web.hcl", &job(1));
-    agent.ctl(&["job", "plan", "web.hcl"]).await.code(1);
+    agent.ctl(&["job", "plan", "web.hcl"]).await.expect_code(1);
     let plan = agent.ctl(&["job", "plan", "-preserve-counts", "web.hcl"]).await.expect_ok();
     assert!(plan.contains(" -preserve-counts web.hcl\n") && !plan.contains("Count"), "{plan}");
 

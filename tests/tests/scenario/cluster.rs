@@ -48,7 +48,7 @@ pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(Strin
 }
 
 /// Waits until an agent reports this many voters.
-pub async fn until_peers(agent: &Agent, voters: usize) {
+pub async fn until_voters(agent: &Agent, voters: usize) {
     until("the expected number of servers are voters", || async {
         let found = try_get(agent, "/v1/operator/raft/configuration").await?;
         let count = found["Servers"].as_array().into_iter().flatten().filter(|server| server["Voter"] == true).count();
@@ -98,10 +98,10 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     }
 
     // The job is submitted through a client's API; its allocations run on both clients.
-    let second = &cluster.clients[1];
-    second.write_file("spread.nomad.hcl", SPREAD_JOB);
-    second.ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
-    let before = until_running(second, "spread", 4).await;
+    let second_client = &cluster.clients[1];
+    second_client.write_file("spread.nomad.hcl", SPREAD_JOB);
+    second_client.ctl_with_retry(&["job", "run", "-detach", "spread.nomad.hcl"]).await;
+    let before = until_running(second_client, "spread", 4).await;
     for name in ["c1", "c2"] {
         assert_eq!(before.iter().filter(|(_, node)| node == name).count(), 2, "{before:?}");
     }
@@ -126,7 +126,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     assert!(status.contains("Memory Stats") || status.contains("Memory"), "{status}");
 
     // Every server has the root key by now, so the next leader does not need to create one.
-    let keys = try_get(second, "/.well-known/jwks.json").await.unwrap();
+    let keys = try_get(second_client, "/.well-known/jwks.json").await.unwrap();
     until("the root key is replicated to the other servers", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
         let replicated = logs.iter().filter(|log| log.contains("replicated root keys from another server")).count();
@@ -148,7 +148,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     assert_eq!(until_running(follower, "spread", 4).await, before);
     let new_leader = cluster.leader().await;
     assert_ne!(new_leader, leader);
-    assert_eq!(try_get(second, "/.well-known/jwks.json").await.unwrap(), keys);
+    assert_eq!(try_get(second_client, "/.well-known/jwks.json").await.unwrap(), keys);
     let follower = (0..3).find(|index| *index != new_leader && *index != leader).unwrap();
     until("the dead server shows as failed", || async {
         let members = parse_table(&cluster.servers[follower].ctl(&["server", "members"]).await.expect_ok(), "Name");
@@ -160,17 +160,17 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
 
     // An operator can remove it before it is reaped.
     let dead = format!("s{}.global", leader + 1);
-    let unknown = cluster.servers[follower].ctl(&["server", "force-leave", "s9"]).await.code(0);
+    let unknown = cluster.servers[follower].ctl(&["server", "force-leave", "s9"]).await.expect_code(0);
     assert!(unknown.stderr.contains("No server is named \"s9\""), "{unknown:?}");
-    assert_eq!(cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.code(0).stderr, "");
-    until_peers(&cluster.servers[follower], 2).await;
+    assert_eq!(cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.expect_code(0).stderr, "");
+    until_voters(&cluster.servers[follower], 2).await;
     let members = parse_table(&cluster.servers[follower].ctl(&["server", "members"]).await.expect_ok(), "Name");
     assert!(members.iter().any(|row| row["Name"] == dead && row["Status"] == "left"), "{members:?}");
 
     // The old leader restarts and becomes a voter again.
     cluster.servers[leader].restart().await;
     cluster.leader().await;
-    until_peers(&cluster.servers[leader], 3).await;
+    until_voters(&cluster.servers[leader], 3).await;
 
     // All servers crash at once and restart: the jobs persist, and the tasks never stop.
     for server in &mut cluster.servers {
@@ -251,13 +251,13 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
         std::fs::write(&file, format!("leave_on_interrupt = true\n{text}")).unwrap();
         server.restart().await;
     }
-    let failed_join = cluster.servers[1].ctl(&["server", "join", "127.0.0.1:1"]).await.code(1);
+    let failed_join = cluster.servers[1].ctl(&["server", "join", "127.0.0.1:1"]).await.expect_code(1);
     assert!(failed_join.stderr.contains("Error joining"), "{}", failed_join.stderr);
     for server in &cluster.servers[1..] {
         assert_eq!(join_with_retry(server, &cluster.servers[0]).await.trim(), "Joined 1 servers successfully");
     }
     cluster.leader().await;
-    until_peers(&cluster.servers[2], 3).await;
+    until_voters(&cluster.servers[2], 3).await;
 
     // Leadership is transferred on request; an election may intervene.
     let next = (cluster.leader().await + 1) % 3;
@@ -280,7 +280,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     assert_eq!(code, Some(0));
     let remaining = (0..3).find(|index| *index != next).unwrap();
     cluster.leader().await;
-    until_peers(&cluster.servers[remaining], 2).await;
+    until_voters(&cluster.servers[remaining], 2).await;
     let left_name = format!("s{}.global", next + 1);
     until("the server shows as left", || async {
         let members = parse_table(&cluster.servers[remaining].ctl(&["server", "members"]).await.expect_ok(), "Name");
@@ -293,16 +293,16 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     assert_eq!(members.len(), 2, "{members:?}");
     // It is removed from Raft only, so autopilot adds it again. Retry, since an election may make it the leader, which
     // cannot be removed.
-    let (leader, other) = until("a peer is removed", || async {
+    let (leader, follower) = until("a peer is removed", || async {
         let leader = cluster.leader().await;
-        let other = (0..3).find(|index| *index != next && *index != leader).unwrap();
-        let address = cluster.servers[other].rpc_address();
+        let follower = (0..3).find(|index| *index != next && *index != leader).unwrap();
+        let address = cluster.servers[follower].rpc_address();
         let removed =
             cluster.servers[leader].ctl(&["operator", "raft", "remove-peer", "-peer-address", &address]).await;
-        if removed.stdout.contains("Removed peer with address") { Ok((leader, other)) } else { Err(removed) }
+        if removed.stdout.contains("Removed peer with address") { Ok((leader, follower)) } else { Err(removed) }
     })
     .await;
-    until_peers(&cluster.servers[leader], 2).await;
+    until_voters(&cluster.servers[leader], 2).await;
     let config =
         cluster.servers[remaining].ctl_with_retry(&["operator", "autopilot", "set-config", "-min-quorum", "3"]).await;
     assert!(config.contains("Configuration updated!"), "{config}");
@@ -313,8 +313,8 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     let api = cluster.servers[remaining].api();
     assert!(until("MinQuorum is reset", || api.call::<bool>(put.clone())).await.value);
     // Shrinking from two voters to one needs both, so the server exits only after that change.
-    assert_eq!(cluster.servers[other].interrupt(), Some(0));
-    until_peers(&cluster.servers[leader], 1).await;
+    assert_eq!(cluster.servers[follower].interrupt(), Some(0));
+    until_voters(&cluster.servers[leader], 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -407,9 +407,9 @@ async fn stale_reads_report_last_contact() {
     let leader = cluster.leader().await;
     let query_meta =
         async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|response| response.meta);
-    for (number, server) in cluster.servers.iter().enumerate() {
+    for (index, server) in cluster.servers.iter().enumerate() {
         until("the query metadata shows a known leader", || async {
-            let is_leader = cluster.leader().await == number;
+            let is_leader = cluster.leader().await == index;
             let fresh = query_meta(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
             let stale = query_meta(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             let consistent_ok = fresh.known_leader && fresh.last_contact == 0;
@@ -420,29 +420,32 @@ async fn stale_reads_report_last_contact() {
     }
     // With two of three servers down, the last one and a client that forwards to it report how long there has been no
     // leader.
-    let last = (leader + 1) % 3;
-    for number in [leader, (leader + 2) % 3] {
-        cluster.servers[number].kill();
+    let survivor = (leader + 1) % 3;
+    for index in [leader, (leader + 2) % 3] {
+        cluster.servers[index].kill();
     }
-    for agent in [&cluster.servers[last], &cluster.clients[0]] {
+    for agent in [&cluster.servers[survivor], &cluster.clients[0]] {
         until("the query metadata shows a stale response", || async {
             let stale = query_meta(agent, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             if !stale.known_leader && stale.last_contact >= 3000 { Ok(()) } else { Err(format!("{stale:?}")) }
         })
         .await;
     }
-    assert!(query_meta(&cluster.servers[last], "/v1/jobs").await.is_err(), "a consistent read fails without a leader");
+    assert!(
+        query_meta(&cluster.servers[survivor], "/v1/jobs").await.is_err(),
+        "a consistent read fails without a leader"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_could_bootstrap_joins_the_configured_cluster() {
     let mut first = server("first", 1, "");
     first.restart().await;
-    until_peers(&first, 1).await;
+    until_voters(&first, 1).await;
     let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", first.serf_address());
     let mut second = server("second", 1, &join);
     second.restart().await;
-    until_peers(&second, 2).await;
+    until_voters(&second, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -465,23 +468,23 @@ async fn incompatible_servers_log_why_they_cannot_form_a_cluster() {
 
     let (one, other) = (start("one", 1).await, start("other", 1).await);
     for agent in [&one, &other] {
-        until_peers(agent, 1).await;
+        until_voters(agent, 1).await;
     }
     join_with_retry(&one, &other).await;
     until_logged([&one, &other], "belongs to another cluster and is not added").await;
     for agent in [&one, &other] {
-        until_peers(agent, 1).await;
+        until_voters(agent, 1).await;
     }
 
     // As with machines cloned from one on which an agent has run.
     let (mut first, mut copy) = (start("first", 1).await, server("copy", 1, ""));
-    until_peers(&first, 1).await;
+    until_voters(&first, 1).await;
     first.kill();
     let [from, to] = [&first, &copy].map(|agent| agent.path().join("data"));
     assert!(std::process::Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
     for agent in [&mut first, &mut copy] {
         agent.restart().await;
-        until_peers(agent, 1).await;
+        until_voters(agent, 1).await;
     }
     join_with_retry(&first, &copy).await;
     until_logged([&first, &copy], "has the same ID as this server").await;

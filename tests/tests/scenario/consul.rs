@@ -62,15 +62,17 @@ async fn start(configuration: &str, discovery: &str) -> (Agent, String) {
 }
 
 /// Both APIs take a token as a bearer token.
-async fn send(address: &str, line: &str, token: &str, body: &str) -> Reply {
+async fn send(address: &str, request_line: &str, token: &str, body: &str) -> Reply {
     let mut stream = TcpStream::connect(address.trim_start_matches("http://")).await.unwrap();
     let header = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
-    let request = format!("{line} HTTP/1.0\r\nHost: 127.0.0.1\r\n{header}Content-Length: {}\r\n\r\n{body}", body.len());
+    let request =
+        format!("{request_line} HTTP/1.0\r\nHost: 127.0.0.1\r\n{header}Content-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     tokio::time::timeout(Duration::from_secs(60), stream.read_to_string(&mut response)).await.unwrap().unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: ")?.parse().ok()).unwrap_or(0);
+    let index =
+        head.lines().find_map(|request_line| request_line.strip_prefix("x-consul-index: ")?.parse().ok()).unwrap_or(0);
     Reply { status: head[9..12].parse().unwrap(), index, body: body.to_owned() }
 }
 

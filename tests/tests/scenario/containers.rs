@@ -179,7 +179,7 @@ async fn container_start_failures_are_reported() {
         ("sysctl = {\n \"vm.swappiness\" = \"1\"\n}", "which would affect the whole host"),
     ] {
         agent.write_file("refused.nomad.hcl", &job("refused", &image, extra));
-        let refused = agent.ctl(&["job", "run", "refused.nomad.hcl"]).await.code(1);
+        let refused = agent.ctl(&["job", "run", "refused.nomad.hcl"]).await.expect_code(1);
         assert!(refused.stderr.contains(expected), "{}", refused.stderr);
     }
 }
@@ -200,9 +200,9 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     agent.kill();
     agent.restart().await;
     agent.wait_until_node_ready().await;
-    let response =
+    let output =
         agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/echo", "still here"]).await.expect_ok();
-    assert_eq!(response.trim(), "still here");
+    assert_eq!(output.trim(), "still here");
     agent.ctl(&["job", "stop", "-detach", "lasting"]).await.expect_ok();
     until_status(&agent, "lasting", "complete").await;
     until("the container's root is removed", || async {
@@ -265,8 +265,8 @@ async fn image_is_loaded_from_an_archive_in_the_task_directory() {
     let split = job.find("task \"t\"").unwrap();
     let (before, after) = job.split_at(split);
     let main_task = to_docker_job(after, "some/thing:1", "load = \"image.tar\"");
-    let fetched = before.replace("data/image.tar", "data/image.tar; mkdir -p $NOMAD_ALLOC_DIR/../t/local; cp $NOMAD_ALLOC_DIR/data/image.tar $NOMAD_ALLOC_DIR/../t/local/");
-    assert_eq!(run_for_output(&agent, "load", &format!("{fetched}{main_task}")).await, "loaded\n");
+    let job_head = before.replace("data/image.tar", "data/image.tar; mkdir -p $NOMAD_ALLOC_DIR/../t/local; cp $NOMAD_ALLOC_DIR/data/image.tar $NOMAD_ALLOC_DIR/../t/local/");
+    assert_eq!(run_for_output(&agent, "load", &format!("{job_head}{main_task}")).await, "loaded\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

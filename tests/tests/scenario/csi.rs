@@ -170,7 +170,7 @@ async fn data_survives_a_purge_and_csi_calls_are_ordered() {
     run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
     provider.until_writers(&agent, "db", 1).await;
     containers::until_status(&agent, "db", "running").await;
-    let refused = agent.ctl(&["volume", "delete", "data"]).await.code(1);
+    let refused = agent.ctl(&["volume", "delete", "data"]).await.expect_code(1);
     assert!(refused.stderr.contains("in use"), "{refused:?}");
 
     agent.kill();

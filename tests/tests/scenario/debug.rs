@@ -152,7 +152,7 @@ async fn missing_data_is_listed_and_an_interrupted_capture_is_saved() {
     let assert_fails = |code: i32, args: &'static [&'static str], expected: &'static str| {
         let output = agent.ctl(args);
         async move {
-            let output = output.await.code(code);
+            let output = output.await.expect_code(code);
             assert!(output.stderr.contains(expected), "{}", output.stderr);
         }
     };
@@ -164,7 +164,7 @@ async fn missing_data_is_listed_and_an_interrupted_capture_is_saved() {
         "Error collecting data: ",
     )
     .await;
-    let unreachable = ctl("http://127.0.0.1:9", &["operator", "debug"], agent.path()).await.code(1);
+    let unreachable = ctl("http://127.0.0.1:9", &["operator", "debug"], agent.path()).await.expect_code(1);
     assert!(
         unreachable.stderr.starts_with("Error querying agent: Get \"http://127.0.0.1:9/v1/agent/self\": dial tcp"),
         "{}",
@@ -210,16 +210,16 @@ async fn any_agent_captures_data_from_all_agents_of_the_cluster() {
 
     // Without a leader the last server returns its stale state.
     cluster.servers[1].kill();
-    let last = &cluster.servers[0];
+    let survivor = &cluster.servers[0];
     until("there is no leader", || async {
-        match last.api().call::<Value>(nomadd_api::Request::get("/v1/status/leader")).await {
+        match survivor.api().call::<Value>(nomadd_api::Request::get("/v1/status/leader")).await {
             Ok(leader) => Err(leader.value),
             Err(_) => Ok(()),
         }
     })
     .await;
-    let printed = last.ctl(&args).await.expect_ok();
-    let (directory, _) = unpack(last, &printed);
+    let printed = survivor.ctl(&args).await.expect_ok();
+    let (directory, _) = unpack(survivor, &printed);
     assert!(printed.contains("There is no leader"), "{printed}");
     assert_eq!(read_json(&directory, "interval/0000/nodes.json")[0]["Name"], "c1");
 }

@@ -27,7 +27,7 @@ async fn a_service_waits_for_a_healthy_database_across_a_restart_and_outlives_it
     agent.write_file("web.nomad.hcl", &jobs::service("web", 1, &depends_on("db", "healthy"), "exec sleep 1000"));
     agent.write_file("db.nomad.hcl", &jobs::service("db", 1, "", "exec sleep 1000"));
     agent.write_file("cycle.nomad.hcl", &jobs::service("db", 1, &depends_on("web", "running"), "exec sleep 1000"));
-    let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.code(1).stdout;
+    let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.expect_code(1).stdout;
     assert!(plan.contains("the job is not registered"), "{plan}");
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
     for command in ["status", "why"] {

@@ -29,7 +29,7 @@ async fn allocation_fields_have_nomads_names() {
     let id = alloc["ID"].as_str().unwrap();
     let status = agent.ctl(&["status", &id[..8]]).await.expect_ok();
     assert!(status.contains(id) && status.contains("Task \"t\" is \"running\""), "{status}");
-    let unknown = agent.ctl(&["status", "zzzz"]).await.code(1);
+    let unknown = agent.ctl(&["status", "zzzz"]).await.expect_code(1);
     assert!(unknown.stderr.contains("Unable to resolve ID: \"zzzz\""), "{unknown:?}");
 
     // Every response is available as raw JSON.
@@ -46,7 +46,7 @@ async fn allocation_fields_have_nomads_names() {
             allocations.iter().all(|alloc| alloc["ClientStatus"] == "complete")
         })
         .await;
-    let signal = agent.ctl(&["alloc", "signal", id]).await.code(1);
+    let signal = agent.ctl(&["alloc", "signal", id]).await.expect_code(1);
     assert!(signal.stderr.contains("* Failed to signal task: t, err: Task not running"), "{signal:?}");
 }
 

@@ -57,7 +57,7 @@ fn on_isolated_host_with<F: Future<Output = ()>>(
     settings: &'static str,
     test: impl FnOnce(Agent) -> F + Send + 'static,
 ) {
-    let outcome = std::thread::spawn(move || {
+    let test_thread = std::thread::spawn(move || {
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS) {
             return eprintln!("SKIPPED: namespaces need root: {error}");
         }
@@ -80,7 +80,7 @@ fn on_isolated_host_with<F: Future<Output = ()>>(
             test(agent).await;
         });
     });
-    if let Err(panic) = outcome.join() {
+    if let Err(panic) = test_thread.join() {
         std::panic::resume_unwind(panic);
     }
 }
@@ -120,12 +120,16 @@ async fn run_web(agent: &Agent) -> String {
 }
 
 /// Starts a task that keeps writing what two names resolve to, and returns a command that prints it.
-async fn run_resolver_task(agent: &Agent, name: &str, network: &str) -> String {
+async fn run_resolver_task(agent: &Agent, name: &str, network_block: &str) -> String {
     let script = "at() { getent ahostsv4 $1 | head -n 1 | cut -d ' ' -f 1; }; while :; do \
                   echo web=$(at web.service.consul) outside=$(at outside.example). > /alloc/data/seen; sleep 0.2; done";
     let task = format!("driver = \"exec\"\nconfig {{\ncommand = \"/bin/sh\"\nargs = [\"-c\", {script:?}]\n}}");
-    run_job(agent, name, &format!("job {name:?} {{\ngroup \"g\" {{\n{network}\ntask \"t\" {{\n{task}\n}}\n}}\n}}"))
-        .await;
+    run_job(
+        agent,
+        name,
+        &format!("job {name:?} {{\ngroup \"g\" {{\n{network_block}\ntask \"t\" {{\n{task}\n}}\n}}\n}}"),
+    )
+    .await;
     let allocation = until_status(agent, name, "running").await;
     format!("cat {}/data/alloc/{}/alloc/data/seen", agent.path().display(), allocation["ID"].as_str().unwrap())
 }
@@ -164,14 +168,14 @@ fn isolated_tasks_resolve_services_and_fall_back_upstream_while_the_agent_is_dow
         let on_bridge = run_resolver_task(&agent, "bridge", "network { mode = \"bridge\" }").await;
         let with_own_dns =
             run_resolver_task(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM:?}] }}\n}}")).await;
-        let both_print = async |expected| {
+        let until_both_print = async |expected| {
             until_prints(&on_host, expected).await;
             until_prints(&on_bridge, expected).await;
         };
         let (unresolved, resolved) = ("web= outside=192.0.2.7.", "web=127.0.0.1 outside=192.0.2.7.");
-        both_print(unresolved).await;
+        until_both_print(unresolved).await;
         run_web(&agent).await;
-        both_print(resolved).await;
+        until_both_print(resolved).await;
         until_prints(&with_own_dns, unresolved).await;
         let resolv_conf = std::fs::read_to_string(agent.path().join("data/client/resolv.conf")).unwrap();
         assert_eq!(query_all_servers(&resolv_conf), [0, 0], "{resolv_conf}");
@@ -179,9 +183,9 @@ fn isolated_tasks_resolve_services_and_fall_back_upstream_while_the_agent_is_dow
         until_prints(&format!("{nsenter} curl -sS 172.26.64.1:8500/v1/catalog/services"), "\"web\"").await;
 
         agent.kill();
-        both_print(unresolved).await;
+        until_both_print(unresolved).await;
         agent.restart().await;
-        both_print(resolved).await;
+        until_both_print(resolved).await;
 
         upstream.abort();
         upstream.await.unwrap_err();
@@ -236,12 +240,12 @@ fn consul_template_follows_a_service() {
         agent.write_file("in", template);
         let _running =
             spawn_program(&program, &["-consul-addr", "127.0.0.1:8500", "-template", "in:out"], agent.path());
-        let output = format!("cat {}/out", agent.path().display());
-        until_prints(&output, "[]  dc1 1 [dc1]").await;
+        let print_output = format!("cat {}/out", agent.path().display());
+        until_prints(&print_output, "[]  dc1 1 [dc1]").await;
         let address = run_web(&agent).await;
-        until_prints(&output, &format!("[{address} passing] web dc1 1 [dc1]")).await;
+        until_prints(&print_output, &format!("[{address} passing] web dc1 1 [dc1]")).await;
         sh(&format!("rm {}/data/alloc/*/t/local/page", agent.path().display())).unwrap();
-        until_prints(&output, "[] web dc1 1 [dc1]").await;
+        until_prints(&print_output, "[] web dc1 1 [dc1]").await;
     });
 }
 

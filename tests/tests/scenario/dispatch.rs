@@ -72,9 +72,9 @@ async fn dispatching_a_periodic_parent_creates_a_periodic_child() {
     register(&agent, "both", "parameterized {}\n periodic {\n crons = [\"* * * * * * *\"]\n }", "true").await;
     let dispatched = dispatch(&agent, "/v1/job/both/dispatch", json!({})).await.unwrap();
     assert_eq!(dispatched["EvalID"], "");
-    let prefix = format!("/v1/jobs?prefix={}/periodic-", dispatched["DispatchedJobID"].as_str().unwrap());
+    let launches_path = format!("/v1/jobs?prefix={}/periodic-", dispatched["DispatchedJobID"].as_str().unwrap());
     until("a launched job is dead", || async {
-        let launches = agent.get(&prefix).await;
+        let launches = agent.get(&launches_path).await;
         if launches[0]["Status"] == "dead" { Ok(()) } else { Err(launches) }
     })
     .await;

@@ -85,7 +85,7 @@ async fn a_config_is_checked_without_an_agent() {
     for (keys, expected) in
         [("shm_sise = 1", "did you mean \"shm_size\""), ("userns = \"auto\"", "use \"host\" or \"keep-id\"")]
     {
-        let refused = validate(keys).await.code(1);
+        let refused = validate(keys).await.expect_code(1);
         assert!(format!("{}{}", refused.stdout, refused.stderr).contains(expected), "{refused:?}");
     }
 }

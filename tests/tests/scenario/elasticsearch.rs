@@ -76,15 +76,15 @@ impl Fixture {
         server.restart().await;
         let mut clients = Vec::new();
         for number in 0..2 {
-            let (host, ports) = (cluster::unique_address(), 20_000 + number * 5000);
+            let (host, min_port) = (cluster::unique_address(), 20_000 + number * 5000);
             let configuration = format!(
                 "name = \"client-{number}\"\nbind_addr = \"{host}\"\nclient {{\n  enabled = true\n  network_interface = \"lo\"\n  \
-                 servers = [\"{}\"]\n  min_dynamic_port = {ports}\n  max_dynamic_port = {}\n  memory_total_mb = 4500\n  \
+                 servers = [\"{}\"]\n  min_dynamic_port = {min_port}\n  max_dynamic_port = {}\n  memory_total_mb = 4500\n  \
                  max_kill_timeout = \"300s\"\n}}\nplugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n\
                  discovery {{\n  dns_address = \"127.0.0.1:{}\"\n  consul_api_address = \"127.0.0.1:{}\"\n  \
                  recursors = [\"127.0.0.1:5353\"]\n  systemd_resolved = false\n}}\n",
                 server.rpc_address(),
-                ports + 4999,
+                min_port + 4999,
                 8600 + number,
                 8500 + number,
             );
@@ -132,7 +132,7 @@ impl Fixture {
             binary("nomadd-csi-plugin").display(),
             self.storage.path().display(),
         );
-        self.run("plugin.nomad", &plugin).await;
+        self.run_job("plugin.nomad", &plugin).await;
         until("the plugin is healthy on both nodes", || async {
             let plugins = self.server.get("/v1/plugins?type=csi").await;
             if plugins[0]["NodesHealthy"] == 2 && plugins[0]["ControllersHealthy"] == 2 { Ok(()) } else { Err(plugins) }
@@ -149,7 +149,7 @@ impl Fixture {
         assert!(VOLUMES.iter().all(|name| listed.contains(name)), "{listed}");
     }
 
-    async fn run(&self, file: &str, text: &str) {
+    async fn run_job(&self, file: &str, text: &str) {
         self.server.write_file(file, text);
         self.server.ctl(&["job", "run", "-detach", file]).await.expect_ok();
     }
@@ -199,7 +199,7 @@ impl Fixture {
 
     /// Runs the Kibana job and returns what it got from Elasticsearch.
     async fn run_kibana(&self, job: &str) -> String {
-        self.run("kibana.nomad", job).await;
+        self.run_job("kibana.nomad", job).await;
         until("Kibana has reached Elasticsearch", || curl(&["127.0.0.1:5601/"])).await
     }
 
@@ -246,8 +246,8 @@ impl ScenarioFiles {
     }
 
     /// Substitutes the test's images, and lowers the limits to what this host can grant.
-    fn adapt(&mut self, fixture: &Fixture, elasticsearch: &str) {
-        let kibana = fixture.registry.push("kibana:7.12.1", FAKE_KIBANA, &["--config.workingdir", "/opt/kibana"]);
+    fn adapt(&mut self, fixture: &Fixture, elasticsearch_image: &str) {
+        let kibana_image = fixture.registry.push("kibana:7.12.1", FAKE_KIBANA, &["--config.workingdir", "/opt/kibana"]);
         let limit = |flag: &str, factor: u64| {
             let output = Command::new("bash").args(["-c", &format!("ulimit -H {flag}")]).output().unwrap();
             String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().ok().map(|limit| limit * factor)
@@ -256,9 +256,9 @@ impl ScenarioFiles {
         let [nofile, nproc] = ["-n", "-u"].map(|flag| limit(flag, 1).unwrap_or(u64::MAX).min(65536));
         for text in [&mut self.elasticsearch, &mut self.kibana] {
             *text = text
-                .replace("mykidong/elasticsearch:7.12.1", elasticsearch)
-                .replace("mykidong/kibana:7.12.1", &kibana)
-                .replace("busybox:1.28", &kibana)
+                .replace("mykidong/elasticsearch:7.12.1", elasticsearch_image)
+                .replace("mykidong/kibana:7.12.1", &kibana_image)
+                .replace("busybox:1.28", &kibana_image)
                 .replace("memlock = \"-1\"", &format!("memlock = \"{memlock}\""))
                 .replace("nofile = \"65536\"", &format!("nofile = \"{nofile}\""))
                 .replace("nproc = \"65536\"", &format!("nproc = \"{nproc}\""));
@@ -293,7 +293,7 @@ fn scenario_runs_with_a_fake_elasticsearch() {
         );
         files.adapt(&fixture, &image);
         fixture.register_volumes(&files.volume).await;
-        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
+        fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
         // The others are restarted when the first master appears in their template.
         until("all five nodes have the first master as their seed", || async {
             let mut seeds = Vec::new();
@@ -318,7 +318,7 @@ fn scenario_runs_with_a_fake_elasticsearch() {
             .expect_ok();
         fixture.purge("elasticsearch", "kibana").await;
         fixture.purge("elasticsearch", "elasticsearch").await;
-        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
+        fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
         until("exactly one node has the document", || async {
             let mut found = Vec::new();
             for address in fixture.until_five_addresses().await {
@@ -339,7 +339,7 @@ fn the_scenario_runs_with_the_real_elasticsearch() {
         let fixture = Fixture::start().await;
         files.adapt(&fixture, &fixture.push_real_image("/opt/elasticsearch"));
         fixture.register_volumes(&files.volume).await;
-        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
+        fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
         index_documents(&fixture.until_green().await).await;
 
         let mut consul_template = tokio::process::Command::new("consul-template");
@@ -353,7 +353,7 @@ fn the_scenario_runs_with_the_real_elasticsearch() {
 
         fixture.purge("elasticsearch", "kibana").await;
         fixture.purge("elasticsearch", "elasticsearch").await;
-        fixture.run("elasticsearch.nomad", &files.elasticsearch).await;
+        fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
         expect_documents(&fixture.until_green().await).await;
         assert!(fixture.run_kibana(&files.kibana).await.contains("7.12.1"));
         fixture.shut_down("elasticsearch", &["kibana", "elasticsearch"]).await;

@@ -33,12 +33,12 @@ async fn job_events_arrive_in_order_and_the_stream_resumes_at_an_index() {
     agent.write_file("web.nomad.hcl", &jobs::service("web", 1, "", "exec sleep 1000"));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     agent.ctl(&["job", "stop", "-purge", "web"]).await.expect_ok();
-    let (mut seen, mut last, mut resume_index) = (Vec::new(), 0, 0);
+    let (mut seen, mut last_index, mut resume_index) = (Vec::new(), 0, 0);
     while !seen.contains(&"Job JobDeregistered".to_owned()) {
         let batch = next_batch(&mut lines).await;
         let index = batch["Index"].as_u64().unwrap();
-        assert!(index > last, "{index} after {last}");
-        last = index;
+        assert!(index > last_index, "{index} after {last_index}");
+        last_index = index;
         for event in batch["Events"].as_array().unwrap() {
             assert_eq!(event["Namespace"], "default");
             seen.push(format!("{} {}", event["Topic"].as_str().unwrap(), event["Type"].as_str().unwrap()));

@@ -28,9 +28,9 @@ async fn failing_task_is_restarted_up_to_its_policy_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn start_failure_names_the_missing_user_or_binary() {
     let agent = Agent::dev().await;
-    let user = jobs::batch("user", 1, "exit 0").replace("driver =", "user = \"nobody-such\"\n      driver =");
-    let binary = jobs::batch("binary", 1, "exit 0").replace("/bin/sh", "/no/such/program");
-    for (job, text, missing) in [("user", user, "nobody-such"), ("binary", binary, "/no/such/program")] {
+    let user_job = jobs::batch("user", 1, "exit 0").replace("driver =", "user = \"nobody-such\"\n      driver =");
+    let binary_job = jobs::batch("binary", 1, "exit 0").replace("/bin/sh", "/no/such/program");
+    for (job, text, missing) in [("user", user_job, "nobody-such"), ("binary", binary_job, "/no/such/program")] {
         let file = format!("{job}.nomad.hcl");
         agent.write_file(&file, &text);
         agent.ctl(&["job", "run", "-detach", &file]).await.expect_ok();
@@ -38,8 +38,8 @@ async fn start_failure_names_the_missing_user_or_binary() {
         let events = allocations[0]["TaskStates"]["t"]["Events"].as_array().unwrap();
         let failure =
             events.iter().find(|event| event["Type"] == "Driver Failure").unwrap_or_else(|| panic!("{events:?}"));
-        let output = failure["DisplayMessage"].as_str().unwrap();
-        assert!(output.contains(missing), "{output}");
+        let message = failure["DisplayMessage"].as_str().unwrap();
+        assert!(message.contains(missing), "{message}");
         let status = agent.ctl(&["alloc", "status", allocations[0]["ID"].as_str().unwrap()]).await.expect_ok();
         assert!(status.contains("Driver Failure") && status.contains(missing), "{status}");
     }

@@ -21,13 +21,13 @@ async fn commands_on_a_pending_task_explain_its_state_and_logs_wait_for_it() {
     let id = allocations[0]["ID"].as_str().unwrap();
 
     for command in [&["alloc", "exec", "-task", "t", id, "true"][..], &["alloc", "logs", id, "t"]] {
-        let error = agent.ctl(command).await.code(1).stderr;
+        let error = agent.ctl(command).await.expect_code(1).stderr;
         assert!(error.contains("Task \"t\" is pending") && error.contains("running now: \"init\""), "{error}");
     }
     for command in
         [&["job", "logs", "-f", "-task", "tt", "j"][..], &["job", "restart", "-task", "t", "-task", "tt", "j"]]
     {
-        let error = agent.ctl(command).await.code(1).stderr;
+        let error = agent.ctl(command).await.expect_code(1).stderr;
         assert!(error.contains("has no task \"tt\"") && error.contains("init, t"), "{error}");
     }
 
@@ -51,10 +51,10 @@ async fn the_job_flag_selects_an_allocation_that_has_the_task() {
     for task in ["api", "shell"] {
         assert_eq!(agent.ctl(&["alloc", "logs", "-job", "-task", task, "j"]).await.expect_ok().trim(), task);
     }
-    let error = agent.ctl(&["alloc", "exec", "-job", "-task", "api", "j", "true"]).await.code(1).stderr;
+    let error = agent.ctl(&["alloc", "exec", "-job", "-task", "api", "j", "true"]).await.expect_code(1).stderr;
     assert!(error.contains("Task \"api\" is dead"), "{error}");
 
-    let error = agent.ctl(&["job", "inspect", "-t", "{{.Nope}}", "j"]).await.code(1).stderr;
+    let error = agent.ctl(&["job", "inspect", "-t", "{{.Nope}}", "j"]).await.expect_code(1).stderr;
     assert!(error.contains("can't evaluate field Nope"), "{error}");
     let config = agent.ctl(&["operator", "scheduler", "get-config", "-json"]).await.expect_ok();
     assert!(config.contains("\"LastIndex\"") && config.contains("\"RequestTime\""), "{config}");

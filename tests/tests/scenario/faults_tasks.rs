@@ -86,12 +86,12 @@ async fn a_missing_host_volume_is_logged_and_offered_when_it_appears() {
     let config = format!("client {{\n  host_volume \"share\" {{\n    path = {:?}\n  }}\n}}\n", path.to_str().unwrap());
     let agent = Agent::start(&["-dev"], &config).await;
     agent.wait_until_node_ready().await;
-    let node = format!("/v1/node/{}", agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap());
-    assert!(agent.get(&node).await["HostVolumes"]["share"].is_null());
+    let node_path = format!("/v1/node/{}", agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap());
+    assert!(agent.get(&node_path).await["HostVolumes"]["share"].is_null());
     assert!(agent.log().contains("the volume is not offered to jobs"), "{}", agent.log());
     std::fs::create_dir(&path).unwrap();
     until("the volume is offered", || async {
-        let volumes = agent.get(&node).await["HostVolumes"].clone();
+        let volumes = agent.get(&node_path).await["HostVolumes"].clone();
         if volumes["share"].is_object() { Ok(()) } else { Err(volumes) }
     })
     .await;

@@ -17,7 +17,7 @@ async fn first_session_commands_succeed() {
 
     let written = agent.ctl(&["job", "init", "-short"]).await.expect_ok();
     assert_eq!(written.trim(), "Example job file written to example.nomad.hcl");
-    let repeated = agent.ctl(&["job", "init"]).await.code(1);
+    let repeated = agent.ctl(&["job", "init"]).await.expect_code(1);
     assert!(repeated.stderr.contains("already exists"), "{}", repeated.stderr);
     let file = agent.path().join("example.nomad.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -35,7 +35,7 @@ async fn first_session_commands_succeed() {
     assert_eq!(parse_table(&status, "Task Group")[0]["Running"], "1");
 
     std::fs::write(&file, text.replace("count = 1", "count = 3")).unwrap();
-    let plan = agent.ctl(&["job", "plan", "example.nomad.hcl"]).await.code(1).stdout;
+    let plan = agent.ctl(&["job", "plan", "example.nomad.hcl"]).await.expect_code(1).stdout;
     assert!(
         plan.contains("(2 create, 1 in-place update)") && plan.contains("\"1\" => \"3\" (forces create)"),
         "{plan}"
@@ -44,7 +44,7 @@ async fn first_session_commands_succeed() {
     let index = parse_value(&plan, "Job Modify Index");
     let run = agent.ctl(&["job", "run", "-check-index", &index, "example.nomad.hcl"]).await.expect_ok();
     assert_eq!(run.matches(" created: node").count(), 2, "{run}");
-    let outdated = agent.ctl(&["job", "run", "-check-index", &index, "example.nomad.hcl"]).await.code(1);
+    let outdated = agent.ctl(&["job", "run", "-check-index", &index, "example.nomad.hcl"]).await.expect_code(1);
     assert!(
         outdated
             .stderr
@@ -77,7 +77,7 @@ async fn first_session_commands_succeed() {
     .await;
     assert!(!ports.iter().any(|port| accepts_connections(*port)), "a redis-server is still listening");
     agent.ctl(&["job", "stop", "-purge", "example"]).await.expect_ok();
-    let purged = agent.ctl(&["job", "status", "example"]).await.code(1);
+    let purged = agent.ctl(&["job", "status", "example"]).await.expect_code(1);
     assert!(purged.stderr.contains("No job(s) with prefix or ID \"example\" found"), "{}", purged.stderr);
 }
 
@@ -97,11 +97,11 @@ async fn inspect(agent: &Agent, id: &str) {
         agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "redis-cli", "-p", port, "ping"]).await.expect_ok();
     assert_eq!(pong.trim(), "PONG");
     let in_shell = ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "echo $NOMAD_TASK_NAME; exit 3"];
-    assert_eq!(agent.ctl(&in_shell).await.code(3).stdout.trim(), "redis");
+    assert_eq!(agent.ctl(&in_shell).await.expect_code(3).stdout.trim(), "redis");
     // A process that a shell leaves behind keeps the terminal open, but must not block the CLI.
     let leaks_process = "trap '' HUP; sleep 1000 & echo left; exit 4";
     let with_tty = ["alloc", "exec", "-i=false", "-t=true", id, "/bin/sh", "-c", leaks_process];
-    assert_eq!(agent.ctl(&with_tty).await.code(4).stdout.trim(), "left");
+    assert_eq!(agent.ctl(&with_tty).await.expect_code(4).stdout.trim(), "left");
 
     // Later output is shown, and Ctrl-C exits with success.
     agent

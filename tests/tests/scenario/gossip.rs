@@ -46,11 +46,7 @@ fn format_rows(list: &Value, fields: &[&str]) -> Vec<String> {
 async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     until(&format!("{path} of {} has {expected:?}", host.name()), || async {
         let found = format_rows(&host.get(path).await?, fields);
-        if expected.iter().all(|line| found.iter().any(|row| row == line)) {
-            Ok(())
-        } else {
-            Err(format!("{found:?}"))
-        }
+        if expected.iter().all(|line| found.iter().any(|row| row == line)) { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
 }
@@ -152,10 +148,10 @@ async fn replace_all_servers(lab: Lab) {
 
 #[test]
 fn witnesses_detect_a_dead_host_that_the_servers_cannot_probe() {
-    with_lab(witnesses);
+    with_lab(detect_dead_hosts_through_witnesses);
 }
 
-async fn witnesses(lab: Lab) {
+async fn detect_dead_hosts_through_witnesses(lab: Lab) {
     let [server, witness, no_http, firewalled, behind_nat] =
         ["s1", "witness", "no-http", "walled", "nat"].map(|name| lab.add_host(name));
     let from_server = format!("ip saddr {}", server.address());

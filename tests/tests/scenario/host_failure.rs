@@ -7,7 +7,7 @@ use nomadd_tests::hosts::{Host, Network};
 use nomadd_tests::{Agent, Cluster, until};
 use serde_json::Value;
 
-use super::cluster::until_peers;
+use super::cluster::until_voters;
 
 const SINGLE_TASK_JOB: &str = r#"job "one" {
   group "g" {
@@ -62,14 +62,14 @@ async fn start_cluster(clients: usize, extra: &str) -> HostCluster {
     for (_, client) in &agents {
         until("the client's API responds", || async { try_get(client, "/v1/agent/self").await }).await;
     }
-    let hosts = HostCluster { network, server, clients: agents };
+    let cluster = HostCluster { network, server, clients: agents };
     until("all nodes are ready", || async {
-        let nodes = try_get(&hosts.server, "/v1/nodes").await?;
+        let nodes = try_get(&cluster.server, "/v1/nodes").await?;
         let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
         if ready == clients { Ok(()) } else { Err(nodes.to_string()) }
     })
     .await;
-    hosts
+    cluster
 }
 
 async fn node_by_name(server: &Agent, name: &str) -> Result<Value, String> {
@@ -88,17 +88,17 @@ async fn allocation_node(server: &Agent) -> Result<String, String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_host_is_down_within_seconds_and_its_allocations_are_replaced() {
-    // For more samples: `VANISHING=20 cargo test …`.
-    let failures: usize = std::env::var("VANISHING").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
+    // For more samples: `HOST_FAILURES=20 cargo test …`.
+    let failures: usize = std::env::var("HOST_FAILURES").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
     // Heartbeats alone would take longer than the test's timeout.
-    let hosts = start_cluster(failures + 1, "min_heartbeat_ttl = \"10m\"").await;
-    let server = &hosts.server;
+    let cluster = start_cluster(failures + 1, "min_heartbeat_ttl = \"10m\"").await;
+    let server = &cluster.server;
     server.write_file("one.nomad.hcl", SINGLE_TASK_JOB);
     server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.expect_ok();
     let mut durations = Vec::new();
     for _ in 0..failures {
         let name = until("the job runs", || allocation_node(server)).await;
-        hosts.network.disconnect(&hosts.clients[client_index(&name)].0);
+        cluster.network.disconnect(&cluster.clients[client_index(&name)].0);
         let started_at = Instant::now();
         until("the node is down", || async {
             let found = node_by_name(server, &name).await?;
@@ -129,34 +129,34 @@ fn client_index(name: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarting_agent_is_not_marked_down_and_nothing_is_replaced() {
-    let mut hosts = start_cluster(2, "heartbeat_grace = \"10m\"").await;
-    hosts.server.write_file("one.nomad.hcl", SINGLE_TASK_JOB);
-    hosts.server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.expect_ok();
-    let name = until("the job runs", || allocation_node(&hosts.server)).await;
+    let mut cluster = start_cluster(2, "heartbeat_grace = \"10m\"").await;
+    cluster.server.write_file("one.nomad.hcl", SINGLE_TASK_JOB);
+    cluster.server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.expect_ok();
+    let name = until("the job runs", || allocation_node(&cluster.server)).await;
     let index = client_index(&name);
     // Kill the agent, and restart it only after an unreachable node would have been marked down.
-    hosts.clients[index].1.kill();
+    cluster.clients[index].1.kill();
     let killed_at = Instant::now();
     until("an unreachable node would be down", || async {
-        let found = node_by_name(&hosts.server, &name).await?;
+        let found = node_by_name(&cluster.server, &name).await?;
         assert_eq!(found["Status"], "ready", "its host is alive");
         let elapsed = killed_at.elapsed();
         if elapsed > Duration::from_secs(5) { Ok(()) } else { Err(format!("{elapsed:?}")) }
     })
     .await;
-    hosts.clients[index].1.restart().await;
+    cluster.clients[index].1.restart().await;
     // The same with a graceful stop. The agent waits only briefly to announce it to a busy server, so retry.
-    let id = node_by_name(&hosts.server, &name).await.unwrap()["ID"].as_str().unwrap().to_owned();
+    let id = node_by_name(&cluster.server, &name).await.unwrap()["ID"].as_str().unwrap().to_owned();
     let mut events = String::new();
     while !events.contains("Agent stops") {
         assert!(killed_at.elapsed() < Duration::from_secs(300), "{events}");
-        hosts.clients[index].1.interrupt();
-        hosts.clients[index].1.restart().await;
-        events = try_get(&hosts.server, &format!("/v1/node/{id}")).await.unwrap()["Events"].to_string();
+        cluster.clients[index].1.interrupt();
+        cluster.clients[index].1.restart().await;
+        events = try_get(&cluster.server, &format!("/v1/node/{id}")).await.unwrap()["Events"].to_string();
         assert!(!events.contains("Node heartbeat missed"), "{events}");
     }
-    assert_eq!(allocation_node(&hosts.server).await.unwrap(), name);
-    let allocations = try_get(&hosts.server, "/v1/job/one/allocations").await.unwrap();
+    assert_eq!(allocation_node(&cluster.server).await.unwrap(), name);
+    let allocations = try_get(&cluster.server, "/v1/job/one/allocations").await.unwrap();
     assert_eq!(allocations.as_array().unwrap().len(), 1, "{allocations}");
 }
 
@@ -167,5 +167,5 @@ async fn autopilot_removes_a_dead_server() {
     let set_config = ["operator", "autopilot", "set-config", "-server-stabilization-time", "1s"];
     cluster.servers[leader].ctl_with_retry(&set_config).await;
     cluster.servers[(leader + 1) % 3].kill();
-    until_peers(&cluster.servers[leader], 2).await;
+    until_voters(&cluster.servers[leader], 2).await;
 }

@@ -29,11 +29,11 @@ async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
     let claims = agent.ctl(&["volume", "claim", "list", "-job", "user"]).await.expect_ok();
     assert_eq!(ctl::parse_table(&claims, "ID")[0]["Volume Name"], "data");
     let delete = ["volume", "delete", "-type", "host", "data"];
-    let refused = agent.ctl(&delete).await.code(1).stderr;
+    let refused = agent.ctl(&delete).await.expect_code(1).stderr;
     assert!(refused.contains("in use"), "{refused}");
 
     agent.ctl(&["job", "stop", "-purge", "user"]).await.expect_ok();
-    agent.ctl(&["volume", "delete", "-type", "host", "dat"]).await.code(1);
+    agent.ctl(&["volume", "delete", "-type", "host", "dat"]).await.expect_code(1);
     assert!(file.exists(), "neither a purge nor a name prefix deletes data");
     until("the unused volume is deleted", || async {
         let deleted = agent.ctl(&delete).await;

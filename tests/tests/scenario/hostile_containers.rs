@@ -9,15 +9,15 @@ use super::containers::{run_job, skip_without_docker, task_events, to_docker_job
 use super::jobs;
 
 /// Leftovers of an agent's containers on the host; "" when it is clean.
-fn leftovers(agent: &Agent, allocation: &str) -> String {
-    let processes = process::with_environment(allocation);
+fn leftovers(agent: &Agent, alloc_id: &str) -> String {
+    let processes = process::with_environment(alloc_id);
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     let mounts =
         mounts.lines().filter(|line| line.contains(&agent.path().display().to_string()) && line.contains("roots"));
     let hierarchies =
         std::fs::read_dir("/sys/fs/cgroup").unwrap().flatten().map(|entry| entry.path().join("nomad.slice"));
     let cgroups = hierarchies.flat_map(|slice| std::fs::read_dir(slice).into_iter().flatten().flatten());
-    let cgroups = cgroups.filter(|entry| entry.file_name().to_string_lossy().starts_with(allocation));
+    let cgroups = cgroups.filter(|entry| entry.file_name().to_string_lossy().starts_with(alloc_id));
     let mut leaked: Vec<String> = processes.iter().map(|pid| format!("process {pid}")).collect();
     leaked.extend(mounts.map(str::to_owned));
     leaked.extend(cgroups.map(|entry| entry.path().display().to_string()));
@@ -45,11 +45,11 @@ async fn fork_bombs_memory_hogs_and_tasks_ignoring_sigterm_are_killed_and_cleane
     let bomb = "bomb() { bomb | bomb & }\nbomb\nwhile :; do sleep 0.1; done";
     let memory_hog = "x=0123456789abcdef; while :; do x=$x$x; done";
     let ignores_term = "trap '' TERM; (trap '' TERM; while :; do sleep 0.1; done) & while :; do sleep 0.1; done";
-    let job_text = |name: &str, script: &str, extra: &str| {
+    let build_job = |name: &str, script: &str, extra: &str| {
         let job = to_docker_job(&jobs::job(name, "service", 1, jobs::NO_RETRIES, script), &image, extra);
         job.replace("kill_timeout = \"2s\"", "kill_timeout = \"300ms\"")
     };
-    run_job(&agent, "memory", &job_text("memory", memory_hog, "")).await;
+    run_job(&agent, "memory", &build_job("memory", memory_hog, "")).await;
     let failed = until_status(&agent, "memory", "failed").await;
     assert!(task_events(&failed).contains("OOM Killed"), "{}", task_events(&failed));
     until_clean(&agent, &failed).await;
@@ -59,7 +59,7 @@ async fn fork_bombs_memory_hogs_and_tasks_ignoring_sigterm_are_killed_and_cleane
         ("deaf", ignores_term, ""),
         ("deaf-init", ignores_term, "init = true"),
     ] {
-        run_job(&agent, name, &job_text(name, script, extra)).await;
+        run_job(&agent, name, &build_job(name, script, extra)).await;
         // A fork bomb may starve its own shell of processes, so the task can exit at any time.
         let has_started = |allocations: &[Value]| {
             allocations.iter().any(|allocation| {

@@ -37,27 +37,27 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
     assert!(members.contains("alive"), "{members}");
 
     let expect_error = async |address: &str, flags: &[&str], expected: &str| {
-        let output = run_ctl(address, &["server", "members"], flags).await.code(1);
+        let output = run_ctl(address, &["server", "members"], flags).await.expect_code(1);
         assert!(output.stderr.starts_with(&format!("Error querying servers: {expected}")), "{}", output.stderr);
     };
-    let request = format!("Get \"{address}/v1/agent/members\": ");
+    let error_prefix = format!("Get \"{address}/v1/agent/members\": ");
     expect_error(
         &address,
         &[],
         &format!(
-            "{request}tls: failed to verify certificate: x509: certificate signed by unknown authority; specify the CA"
+            "{error_prefix}tls: failed to verify certificate: x509: certificate signed by unknown authority; specify the CA"
         ),
     )
     .await;
     let cert_required = format!(
-        "{request}remote error: tls: certificate required; the agent requires a client certificate from its CA"
+        "{error_prefix}remote error: tls: certificate required; the agent requires a client certificate from its CA"
     );
     expect_error(&address, &["-ca-cert", &ca], &cert_required).await;
     expect_error(&address, &["-tls-skip-verify"], &cert_required).await;
     expect_error(
         &address,
         &["-ca-cert", &ca, "-client-cert", &cert, "-client-key", &key, "-tls-server-name", "server.west.nomad"],
-        &format!("{request}tls: failed to verify certificate: x509: certificate is valid for "),
+        &format!("{error_prefix}tls: failed to verify certificate: x509: certificate is valid for "),
     )
     .await;
     expect_error(
@@ -68,7 +68,7 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
     .await;
     let http_agent = Agent::start(&["-dev"], "").await;
     let https_address = http_agent.address().replace("http://", "https://");
-    let output = run_ctl(&https_address, &["server", "members"], &tls_flags).await.code(1);
+    let output = run_ctl(&https_address, &["server", "members"], &tls_flags).await.expect_code(1);
     assert!(
         output.stderr.contains("the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR"),
         "{}",
@@ -84,7 +84,7 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
     let mut args = vec!["alloc", "exec"];
     args.extend(tls_flags);
     args.extend(["-job", "hello", "/bin/sh", "-c", "echo inside; exit 3"]);
-    let exec_output = ctl(&address, &args, agent.path()).await.code(3);
+    let exec_output = ctl(&address, &args, agent.path()).await.expect_code(3);
     assert_eq!(exec_output.stdout, "inside\n");
     let captured =
         run_ctl(&address, &["operator", "debug", "-duration=1s", "-interval=1s"], &tls_flags).await.expect_ok();
@@ -107,7 +107,7 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
         if log.contains("cannot reload the certificates; keeping the old ones") { Ok(()) } else { Err(log) }
     })
     .await;
-    run_ctl(&address, &["server", "members"], &["-ca-cert", &cert, "-tls-skip-verify"]).await.code(1);
+    run_ctl(&address, &["server", "members"], &["-ca-cert", &cert, "-tls-skip-verify"]).await.expect_code(1);
     for args in [&["tls", "ca", "create"][..], &["tls", "cert", "create", "-server"]] {
         ctl("http://127.0.0.1:9", args, directory.path()).await.expect_ok();
     }

@@ -29,20 +29,20 @@ async fn identities_are_renewed_and_authenticate_to_the_task_api_across_a_restar
 
     agent.kill();
     agent.restart().await;
-    let (first, signals) = (
+    let (first_jwt, signals) = (
         read_task_file(&agent, &allocation, "secrets/nomad_db.jwt"),
         read_task_file(&agent, &allocation, "local/signals"),
     );
-    assert!(claims(&first)["aud"].to_string().contains("db.example") && claims(&first)["exp"].is_number());
-    until_file(&agent, &allocation, "secrets/nomad_db.jwt", |text| text != first).await;
+    assert!(claims(&first_jwt)["aud"].to_string().contains("db.example") && claims(&first_jwt)["exp"].is_number());
+    until_file(&agent, &allocation, "secrets/nomad_db.jwt", |text| text != first_jwt).await;
     until_file(&agent, &allocation, "local/signals", |text| text.len() > signals.len()).await;
 
     // The token in the environment is restored after the restart, and the socket is served again.
     let id = allocation["ID"].as_str().unwrap();
-    let call = "for t in '' nonsense $NOMAD_TOKEN; do curl -s -o /dev/null -w '%{http_code} ' --unix-socket secrets/api.sock \
+    let curl_script = "for t in '' nonsense $NOMAD_TOKEN; do curl -s -o /dev/null -w '%{http_code} ' --unix-socket secrets/api.sock \
                 -H \"X-Nomad-Token: $t\" http://localhost/v1/services; done";
     assert_eq!(
-        agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", call]).await.expect_ok(),
+        agent.ctl(&["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", curl_script]).await.expect_ok(),
         "401 403 200 "
     );
     assert_eq!(read_task_file(&agent, &allocation, "local/starts").trim(), token);

@@ -92,7 +92,7 @@ async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
         ("seccomp = \"strict\"", "must be \"default\" or \"unconfined\""),
     ] {
         agent.write_file("wrong.nomad.hcl", &to_exec_job(&jobs::batch("wrong", 1, "exit 0"), extra));
-        let refused = agent.ctl(&["job", "run", "wrong.nomad.hcl"]).await.code(1);
+        let refused = agent.ctl(&["job", "run", "wrong.nomad.hcl"]).await.expect_code(1);
         assert!(refused.stderr.contains(expected), "{refused:?}");
     }
 }
@@ -127,7 +127,7 @@ async fn exec_start_failures_are_reported() {
     }
     // An unknown key is rejected at registration.
     agent.write_file("key.nomad.hcl", &to_exec_job(&jobs::batch("key", 1, "exit 0"), "chroot = true"));
-    let refused = agent.ctl(&["job", "run", "key.nomad.hcl"]).await.code(1);
+    let refused = agent.ctl(&["job", "run", "key.nomad.hcl"]).await.expect_code(1);
     assert!(refused.stderr.contains("\"chroot\""), "{refused:?}");
 }
 
@@ -181,7 +181,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
         if result.code == 0 && result.stdout == "nobody\n1\n/local\n" { Ok(()) } else { Err(result) }
     })
     .await;
-    agent.ctl(&exec_args("exit 9")).await.code(9);
+    agent.ctl(&exec_args("exit 9")).await.expect_code(9);
     agent.ctl(&["alloc", "signal", "-s", "SIGUSR1", &id]).await.expect_ok();
     until("the signal has arrived", || async {
         let text = agent.ctl(&["alloc", "logs", &id]).await.stdout;
@@ -231,10 +231,10 @@ async fn java_driver_runs_a_class_with_the_host_jvm_in_a_private_root() {
     };
     let allocations = agent.wait_for_allocations("runs", "the allocation is terminal", is_terminal).await;
     let id = allocations[0]["ID"].as_str().unwrap();
-    let printed = agent.ctl(&["alloc", "logs", "-stderr", id]).await.expect_ok();
-    let out = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
-    assert!(printed.contains("user.dir = /\n") && printed.contains("user.name = nobody"), "{printed}");
-    assert!(allocations[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{printed}");
+    let stderr = agent.ctl(&["alloc", "logs", "-stderr", id]).await.expect_ok();
+    let stdout = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
+    assert!(stderr.contains("user.dir = /\n") && stderr.contains("user.name = nobody"), "{stderr}");
+    assert!(allocations[0]["ClientStatus"] == "complete" || stdout.contains("eystore"), "{stdout}\n{stderr}");
     // A missing class or JAR is reported when the task starts, because either may be created after registration.
     agent.write_file(
         "none.nomad.hcl",

@@ -172,17 +172,17 @@ async fn region_replicates_global_tokens_and_forwards_their_writes() {
         post(&east, ROOT_TOKEN, "token", json!({"Type": "client", "Roles": [{"Name": "ops"}], "Global": global}))
     };
     let (global, local) = (create(true).await.unwrap(), create(false).await.unwrap());
-    let jobs = async |agent: &Agent, token: &Value| {
+    let list_jobs = async |agent: &Agent, token: &Value| {
         send(agent, token["SecretID"].as_str().unwrap(), Request::get("/v1/jobs")).await
     };
     assert_is_reader(&west, &global).await;
-    assert_eq!(jobs(&west, &local).await.unwrap_err().0, 403);
-    until("the global token is replicated", || jobs(&east, &global)).await;
+    assert_eq!(list_jobs(&west, &local).await.unwrap_err().0, 403);
+    until("the global token is replicated", || list_jobs(&east, &global)).await;
 
     let path = format!("/v1/acl/token/{}", global["AccessorID"].as_str().unwrap());
     send(&east, ROOT_TOKEN, Request::delete(path)).await.unwrap();
     until("the token's deletion is replicated", || async {
-        jobs(&east, &global).await.err().filter(|(status, _)| *status == 403).ok_or(())
+        list_jobs(&east, &global).await.err().filter(|(status, _)| *status == 403).ok_or(())
     })
     .await;
     west.kill();

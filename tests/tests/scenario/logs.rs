@@ -21,15 +21,15 @@ async fn job_logs_are_searched_and_time_filters_need_a_journal() {
     assert_eq!(logs(&["-grep=nothing"]).await.expect_ok(), "");
 
     for time_flag in ["-since=10m", "-until=now", "-journal"] {
-        let refused = logs(&[time_flag]).await.code(1).stderr;
+        let refused = logs(&[time_flag]).await.expect_code(1).stderr;
         assert!(refused.contains("client.journal is false"), "{refused}");
         assert!(refused.contains("'nomadctl job logs web' shows the log files"), "{refused}");
     }
-    let stderr = logs(&["-since", "soon"]).await.code(1).stderr;
+    let stderr = logs(&["-since", "soon"]).await.expect_code(1).stderr;
     assert!(stderr.contains("\"soon\" is not a time: use a duration (10m, 2h30m, 3d)"), "{stderr}");
-    let stderr = logs(&["-grep", "("]).await.code(1).stderr;
+    let stderr = logs(&["-grep", "("]).await.expect_code(1).stderr;
     assert!(stderr.contains("unclosed group"), "{stderr}");
-    let stderr = logs(&["-f", "-until=now"]).await.code(1).stderr;
+    let stderr = logs(&["-f", "-until=now"]).await.expect_code(1).stderr;
     assert!(stderr.contains("cannot be used with"), "{stderr}");
 
     // The API enforces the same rules.

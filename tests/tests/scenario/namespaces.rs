@@ -19,7 +19,7 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     let status = agent.ctl(&["namespace", "status", "team-b"]).await.expect_ok();
     assert_eq!(ctl::parse_value(&status, "Enabled Drivers"), "raw_exec");
     assert_eq!(ctl::parse_value(&status, "owner"), "bob");
-    let bad = agent.ctl(&["namespace", "apply", "team c!"]).await.code(1).stderr;
+    let bad = agent.ctl(&["namespace", "apply", "team c!"]).await.expect_code(1).stderr;
     assert!(bad.contains("* invalid name \"team c!\". Must match regex ^[a-zA-Z0-9-]{1,128}$"), "{bad}");
 
     // From standard input, as JSON of the API.
@@ -38,12 +38,12 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
         assert!(refused.contains("nonexistent namespace \"nowhere\""), "{path}: {refused}");
     }
     agent.ctl(&["job", "run", "-namespace=team-a", "svc.nomad.hcl"]).await.expect_ok();
-    let not_found = agent.ctl(&["job", "status", "svc"]).await.code(1).stderr;
+    let not_found = agent.ctl(&["job", "status", "svc"]).await.expect_code(1).stderr;
     assert_eq!(not_found, "No job(s) with prefix or ID \"svc\" found\n");
     let all_jobs = agent.ctl(&["job", "status", "-namespace=*"]).await.expect_ok();
     assert_eq!(ctl::parse_table(&all_jobs, "ID")[0]["Namespace"], "team-a");
-    for (path, text) in [("/v1/search", "Prefix"), ("/v1/search/fuzzy", "Text")] {
-        let body = serde_json::json!({ text: "svc", "Context": "jobs", "Namespace": "team-a" });
+    for (path, query_field) in [("/v1/search", "Prefix"), ("/v1/search/fuzzy", "Text")] {
+        let body = serde_json::json!({ query_field: "svc", "Context": "jobs", "Namespace": "team-a" });
         let request = Request::put(path).json(&body).unwrap();
         let found = agent.api().call::<serde_json::Value>(request).await.unwrap().value;
         assert_eq!(found["Matches"]["jobs"].as_array().map(Vec::len), Some(1), "{path}: {found}");
@@ -56,10 +56,10 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     }
     let docker = jobs::service("docker", 1, "", "true").replace("raw_exec", "docker");
     agent.write_file("docker.nomad.hcl", &docker);
-    let refused = agent.ctl(&["job", "run", "-namespace=team-b", "docker.nomad.hcl"]).await.code(1).stderr;
+    let refused = agent.ctl(&["job", "run", "-namespace=team-b", "docker.nomad.hcl"]).await.expect_code(1).stderr;
     assert!(refused.contains("* used task driver \"docker\" is not allowed in namespace \"team-b\""), "{refused}");
 
-    let in_use = agent.ctl(&["namespace", "delete", "team-a"]).await.code(1).stderr;
+    let in_use = agent.ctl(&["namespace", "delete", "team-a"]).await.expect_code(1).stderr;
     assert!(in_use.contains("2 errors occurred:"), "{in_use}");
     assert!(in_use.contains("* namespace \"team-a\" has non-terminal jobs in regions: [global]"), "{in_use}");
     assert!(in_use.contains("* namespace \"team-a\" has non-terminal allocations in regions: [global]"), "{in_use}");
@@ -69,8 +69,8 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
         if deleted.code == 0 { Ok(()) } else { Err(deleted.stderr) }
     })
     .await;
-    let default = agent.ctl(&["namespace", "delete", "default"]).await.code(1).stderr;
-    assert_eq!(default, "Error deleting namespace: can not delete default namespace\n");
+    let default_error = agent.ctl(&["namespace", "delete", "default"]).await.expect_code(1).stderr;
+    assert_eq!(default_error, "Error deleting namespace: can not delete default namespace\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +91,7 @@ async fn namespace_sets_the_default_and_allowed_node_pools() {
     assert_eq!(stored["NodePool"], "gpu", "the namespace's default");
     let in_arm = job.replacen("type =", "node_pool = \"arm\"\n  type =", 1);
     agent.write_file("arm.nomad.hcl", &in_arm);
-    let refused = agent.ctl(&["job", "run", "-namespace=ml", "arm.nomad.hcl"]).await.code(1).stderr;
+    let refused = agent.ctl(&["job", "run", "-namespace=ml", "arm.nomad.hcl"]).await.expect_code(1).stderr;
     assert!(refused.contains("* node pool \"arm\" is not allowed in namespace \"ml\""), "{refused}");
     agent.ctl(&["job", "run", "-detach", "arm.nomad.hcl"]).await.expect_ok();
 }
@@ -109,11 +109,11 @@ async fn node_pool_is_created_by_its_first_node_and_not_deletable_while_in_use()
     let nodes = agent.ctl(&["node", "pool", "nodes", "edge"]).await.expect_ok();
     assert_eq!(ctl::parse_table(&nodes, "ID")[0]["Status"], "ready");
     assert_eq!(agent.ctl(&["node", "pool", "nodes", "default"]).await.expect_ok(), "No nodes\n");
-    let in_use = agent.ctl(&["node", "pool", "delete", "edge"]).await.code(1).stderr;
+    let in_use = agent.ctl(&["node", "pool", "delete", "edge"]).await.expect_code(1).stderr;
     assert!(in_use.contains("* node pool \"edge\" has nodes in regions: [global]"), "{in_use}");
-    let built_in = agent.ctl(&["node", "pool", "delete", "all"]).await.code(1).stderr;
+    let built_in = agent.ctl(&["node", "pool", "delete", "all"]).await.expect_code(1).stderr;
     assert!(built_in.contains(": deleting node pool \"all\" is not allowed"), "{built_in}");
-    let unknown = agent.ctl(&["node", "pool", "info", "nope"]).await.code(1).stderr;
+    let unknown = agent.ctl(&["node", "pool", "info", "nope"]).await.expect_code(1).stderr;
     assert_eq!(unknown, "Node pool \"nope\" not found\n");
 
     let written = agent.ctl(&["node", "pool", "init"]).await.expect_ok();
@@ -140,9 +140,9 @@ async fn node_pool_is_created_by_its_first_node_and_not_deletable_while_in_use()
     agent.ctl(&["job", "run", "-detach", "waits.nomad.hcl"]).await.expect_ok();
     let pool_jobs = agent.ctl(&["node", "pool", "jobs", "example"]).await.expect_ok();
     assert_eq!(ctl::parse_table(&pool_jobs, "ID")[0]["ID"], "waits");
-    let in_use = agent.ctl(&["node", "pool", "delete", "example"]).await.code(1).stderr;
+    let in_use = agent.ctl(&["node", "pool", "delete", "example"]).await.expect_code(1).stderr;
     assert!(in_use.contains("* node pool \"example\" has non-terminal jobs in regions: [global]"), "{in_use}");
     agent.write_file("nowhere.nomad.hcl", &job("nowhere", "missing"));
-    let refused = agent.ctl(&["job", "run", "nowhere.nomad.hcl"]).await.code(1).stderr;
+    let refused = agent.ctl(&["job", "run", "nowhere.nomad.hcl"]).await.expect_code(1).stderr;
     assert!(refused.contains("* job \"nowhere\" is in nonexistent node pool \"missing\""), "{refused}");
 }

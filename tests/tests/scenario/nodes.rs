@@ -16,7 +16,7 @@ async fn local_node(agent: &Agent) -> Value {
 }
 
 fn count_running(allocations: &[Value]) -> usize {
-    allocations.iter().filter(|found| found["ClientStatus"] == "running").count()
+    allocations.iter().filter(|allocation| allocation["ClientStatus"] == "running").count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,7 +98,7 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
     assert_eq!(set.trim_end(), format!("Node {node:?} drain strategy set"), "a full ID needs no confirmation");
     let status = agent.ctl(&["node", "status", "-self"]).await.expect_ok();
     assert_eq!(parse_value(&status, "Drain"), "true; no deadline; ignoring system jobs");
-    let refused = agent.ctl(&["node", "eligibility", "-enable", "-self"]).await.code(1);
+    let refused = agent.ctl(&["node", "eligibility", "-enable", "-self"]).await.expect_code(1);
     assert!(refused.stderr.contains("while it is draining"), "{}", refused.stderr);
     assert_eq!(count_running(&agent.allocations("sums").await), 1, "a batch job is left to finish");
     agent.ctl(&["node", "drain", "-disable", "-keep-ineligible", "-yes", "-m", "not today", "-self"]).await.expect_ok();
@@ -108,13 +108,13 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
         (&"canceled".into(), &"ineligible".into())
     );
     assert_eq!(cancelled["LastDrain"]["Meta"]["cancel_message"], "not today");
-    let no_drain = agent.ctl(&["node", "drain", "-monitor", "-self"]).await.code(0);
+    let no_drain = agent.ctl(&["node", "drain", "-monitor", "-self"]).await.expect_code(0);
     assert_eq!(no_drain.stderr.trim_end(), "No drain strategy set");
 
     agent.ctl(&["node", "drain", "-enable", "-force", "-ignore-system", "-yes", "-self"]).await.expect_ok();
     agent.wait_for_allocations("sums", "the batch job is stopped", |allocations| count_running(allocations) == 0).await;
     assert_eq!(count_running(&agent.allocations("agent").await), 1, "the system job stays");
-    let prompt = agent.ctl(&["node", "drain", "-enable", &node[..8]]).await.code(1);
+    let prompt = agent.ctl(&["node", "drain", "-enable", &node[..8]]).await.expect_code(1);
     assert!(prompt.stdout.starts_with(&format!("Are you sure you want to enable drain mode for node {node:?}? [y/N]")));
 }
 
@@ -148,7 +148,7 @@ async fn dynamic_node_meta_affects_constraints_and_survives_a_restart() {
         output.trim_end(),
         "All Meta\ntier = gold\n\nDynamic Meta\nrack = <unset>\ntier = gold\n\nStatic Meta\nrack = r1"
     );
-    let refused = agent.ctl(&["node", "meta", "apply", "1a=x"]).await.code(1);
+    let refused = agent.ctl(&["node", "meta", "apply", "1a=x"]).await.expect_code(1);
     assert!(
         refused.stderr.contains("\"1a\" is invalid; metadata keys must be valid dotted hcl identifiers"),
         "{}",
@@ -181,7 +181,7 @@ async fn node_status_supports_all_listing_flags() {
     let rows = [&first, &second].map(|page| page.rows("ID"));
     assert!(rows.iter().all(|page| page.len() == 1) && rows[0] != rows[1], "{rows:?}");
 
-    let refused = status(server, &["-self"]).await.code(1);
+    let refused = status(server, &["-self"]).await.expect_code(1);
     assert!(refused.stderr.contains("Nomad not running in client mode"), "{refused:?}");
     let full = status(client, &["-self", "-stats"]).await.expect_ok();
     for fragment in ["Host Resource Utilization", "CPU Stats", "Memory Stats"] {

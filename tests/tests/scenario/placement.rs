@@ -10,7 +10,7 @@ use super::jobs;
 async fn a_placement_that_fails_is_explained() {
     let agent = Agent::dev().await;
     agent.write_file("never.nomad.hcl", &jobs::job("never", "batch", 1, UNSATISFIABLE_CONSTRAINT, "exit 0"));
-    let run = agent.ctl(&["job", "run", "never.nomad.hcl"]).await.code(2).stdout;
+    let run = agent.ctl(&["job", "run", "never.nomad.hcl"]).await.expect_code(2).stdout;
     for fragment in [
         "finished with status \"complete\" but failed to place all allocations:",
         "Task Group \"g\" (failed to place 1 allocation):",
@@ -30,7 +30,7 @@ async fn a_placement_that_fails_is_explained() {
 
     let big = jobs::job("big", "batch", 1, "", "exit 0").replace("memory = 16", "memory = 9000000");
     agent.write_file("big.nomad.hcl", &big);
-    let run = agent.ctl(&["job", "run", "big.nomad.hcl"]).await.code(2).stdout;
+    let run = agent.ctl(&["job", "run", "big.nomad.hcl"]).await.expect_code(2).stdout;
     assert!(run.contains("* Dimension \"memory\" exhausted on 1 nodes"), "{run}");
     let explanation = agent.ctl(&["job", "why", "big"]).await.expect_ok();
     assert!(explanation.contains("9000000"), "{explanation}");
@@ -42,7 +42,7 @@ async fn a_blocked_job_is_placed_when_capacity_is_freed() {
     let node = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();
     agent.ctl(&["node", "eligibility", "-disable", &node]).await.expect_ok();
     agent.write_file("later.nomad.hcl", &jobs::batch("later", 1, "exit 0"));
-    agent.ctl(&["job", "run", "later.nomad.hcl"]).await.code(2);
+    agent.ctl(&["job", "run", "later.nomad.hcl"]).await.expect_code(2);
     agent.ctl(&["node", "eligibility", "-enable", &node]).await.expect_ok();
     agent
         .wait_for_allocations("later", "the job is placed and complete", |allocations| {

@@ -9,7 +9,7 @@ use nomadd_tests::cluster::{ExtraConfig, client, server, tls_config, try_get};
 use nomadd_tests::ctl::{ctl, parse_table};
 use nomadd_tests::{Agent, Cluster, until};
 
-use super::cluster::{join_with_retry, until_peers, until_running};
+use super::cluster::{join_with_retry, until_running, until_voters};
 use super::jobs;
 
 /// The name of the CA certificate in a certificate directory.
@@ -100,19 +100,19 @@ async fn last_server_recovers_with_peers_json_and_admits_a_new_server() {
     survivor.interrupt();
     std::fs::write(survivor.path().join("data/server/raft/peers.json"), peers_json).unwrap();
     survivor.restart().await;
-    until_peers(&survivor, 1).await;
+    until_voters(&survivor, 1).await;
     until_namespace_count(&survivor, 5).await;
 
     // By default a new server becomes a voter only after 10 s.
     survivor.ctl(&["operator", "autopilot", "set-config", "-server-stabilization-time", "0s"]).await.expect_ok();
-    let mut new = server("s4", 3, "");
-    new.restart().await;
-    join_with_retry(&new, &survivor).await;
-    for agent in [&survivor, &new] {
-        until_peers(agent, 2).await;
+    let mut new_server = server("s4", 3, "");
+    new_server.restart().await;
+    join_with_retry(&new_server, &survivor).await;
+    for agent in [&survivor, &new_server] {
+        until_voters(agent, 2).await;
     }
-    create_namespace(&new, "n5").await;
-    until_namespace_count(&new, 6).await;
+    create_namespace(&new_server, "n5").await;
+    until_namespace_count(&new_server, 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,10 +128,10 @@ async fn running_cluster_migrates_to_tls_one_agent_at_a_time() {
     create_certificates(directory.path()).await;
 
     let read = |agent: &Agent| std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
-    let before: Vec<String> = agents.iter().map(read).collect();
+    let original_configs: Vec<String> = agents.iter().map(read).collect();
     let mut written = 0;
     for tls_header in ["tls {\n  rpc_upgrade_mode = true\n", "tls {\n"] {
-        for (index, text) in before.iter().enumerate() {
+        for (index, text) in original_configs.iter().enumerate() {
             let block = tls_config(directory.path(), if index < 3 { "server" } else { "client" });
             agents[index].write_file("agent.hcl", &(block.replace("tls {\n", tls_header) + text));
             agents[index].interrupt();
@@ -178,15 +178,15 @@ async fn ca_rotation_keeps_connections_open() {
     first.ctl_with_retry(&["job", "run", "-detach", "held.nomad.hcl"]).await;
     let running = until_running(first, "held", 1).await;
     let id = running[0].0.as_str();
-    let in_task = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
+    let exec_args = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
     // A client reports a running task shortly before its tunnel to the servers is open.
     until("commands reach the task", || async {
-        let output = first.ctl(&in_task("exit 0")).await;
+        let output = first.ctl(&exec_args("exit 0")).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
     let blocking_script = "echo open; until [ -e \"$NOMAD_TASK_DIR/end\" ]; do sleep 0.05; done; echo over";
-    let session = first.spawn_ctl("session", &in_task(blocking_script));
+    let session = first.spawn_ctl("session", &exec_args(blocking_script));
     session.wait_for_output("open").await;
 
     let ca = |directory: &Path| std::fs::read_to_string(directory.join(CA_FILE)).unwrap();
@@ -196,7 +196,7 @@ async fn ca_rotation_keeps_connections_open() {
     copy_files(new.path(), active.path());
     std::fs::write(active.path().join(CA_FILE), &ca_bundle).unwrap();
     reload(&cluster, 2).await;
-    cluster.servers[1].ctl(&in_task("touch \"$NOMAD_TASK_DIR/end\"")).await.expect_ok();
+    cluster.servers[1].ctl(&exec_args("touch \"$NOMAD_TASK_DIR/end\"")).await.expect_ok();
     session.wait_for_output("over").await;
     // Removing the old CA closes the connections that were authenticated with it.
     copy_files(new.path(), active.path());

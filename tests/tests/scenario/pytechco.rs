@@ -110,8 +110,11 @@ async fn run_tutorial(directory: &Path) {
     assert!(run(job("employee")).await.contains("Approximate next launch time: "));
     let page = until_page("two employees are listed", |page| page.matches(" anybody").count() >= 2).await;
     agent.ctl(&["job", "stop", "pytechco-employee"]).await.expect_ok();
-    let slow = launch_times(&agent).await;
-    assert!(slow[0] % 3 == 0 && slow.windows(2).all(|pair| pair[1] - pair[0] == 3), "{slow:?}");
+    let slow_launches = launch_times(&agent).await;
+    assert!(
+        slow_launches[0] % 3 == 0 && slow_launches.windows(2).all(|pair| pair[1] - pair[0] == 3),
+        "{slow_launches:?}"
+    );
     let employee = page.lines().nth(1).unwrap().split(' ').next().unwrap();
     assert!(
         parse_value(&agent.ctl(&["alloc", "status", employee]).await.expect_ok(), "Job ID")
@@ -121,8 +124,11 @@ async fn run_tutorial(directory: &Path) {
     run(job("employee").replace("0/3 * * * * * *", "* * * * * * *").replace("// ", "")).await;
     until_page("three engineers are listed", |page| page.matches(" sales_engineer").count() >= 3).await;
     agent.ctl(&["job", "stop", "pytechco-employee"]).await.expect_ok();
-    let fast = launch_times(&agent).await.split_off(slow.len());
-    assert!(fast.len() >= 3 && fast.windows(2).all(|pair| pair[1] - pair[0] == 1), "{fast:?}");
+    let fast_launches = launch_times(&agent).await.split_off(slow_launches.len());
+    assert!(
+        fast_launches.len() >= 3 && fast_launches.windows(2).all(|pair| pair[1] - pair[0] == 1),
+        "{fast_launches:?}"
+    );
 
     for id in agent.ctl(&["job", "status", "-o", "name"]).await.expect_ok().lines() {
         agent.ctl(&["job", "stop", "-purge", "-detach", id]).await.expect_ok();

@@ -50,7 +50,7 @@ async fn request_for_another_region_is_forwarded() {
     let east = start_in_region(server("e1", 1, ""), "east");
     until_leader(&west).await;
     until_leader(&east).await;
-    let worker = start_in_region(client("c1", std::slice::from_ref(&west)), "west");
+    let west_client = start_in_region(client("c1", std::slice::from_ref(&west)), "west");
     until("the client is ready", || async {
         let nodes = try_get(&west, "/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(nodes.to_string()) }
@@ -90,7 +90,7 @@ async fn request_for_another_region_is_forwarded() {
     })
     .await;
     // A client in the west also forwards requests to the east.
-    let east_jobs = try_get(&worker, "/v1/jobs?region=east").await.unwrap();
+    let east_jobs = try_get(&west_client, "/v1/jobs?region=east").await.unwrap();
     assert_eq!(east_jobs, serde_json::json!([]));
 
     for (agent, name) in [(&east, "e1.east"), (&west, "w1.west")] {

@@ -9,9 +9,9 @@ use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_comes_from_the_mirror_while_its_registry_is_down() {
-    let (mirror, down) = (Registry::start().await, format!("127.0.0.1:{}", free_port()));
+    let (mirror, down_registry) = (Registry::start().await, format!("127.0.0.1:{}", free_port()));
     let plugin = format!(
-        "plugin \"docker\" {{\n  config {{\n    registry_mirrors = [\"{down}=http://{}/cache\"]\n  }}\n}}\n",
+        "plugin \"docker\" {{\n  config {{\n    registry_mirrors = [\"{down_registry}=http://{}/cache\"]\n  }}\n}}\n",
         mirror.address
     );
     let agent = Agent::start(&["-dev"], &plugin).await;
@@ -20,6 +20,6 @@ async fn an_image_comes_from_the_mirror_while_its_registry_is_down() {
         return;
     }
     mirror.push("cache/app:1", "echo mirrored > etc/motd", &[]);
-    let job = to_docker_job(&jobs::batch("mirrored", 1, "cat /etc/motd"), &format!("{down}/app:1"), "");
+    let job = to_docker_job(&jobs::batch("mirrored", 1, "cat /etc/motd"), &format!("{down_registry}/app:1"), "");
     assert_eq!(run_for_output(&agent, "mirrored", &job).await.trim(), "mirrored");
 }

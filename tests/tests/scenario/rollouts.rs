@@ -76,24 +76,24 @@ fn id_of(object: &Value) -> &str {
 async fn the_canary_example_is_promoted_and_a_later_canary_is_rolled_back() {
     let agent = Agent::dev().await;
     agent.ctl(&["job", "run", EXAMPLE]).await.expect_ok();
-    let plan = agent.ctl(&["job", "plan", "-var", "version=2", EXAMPLE]).await.code(1).stdout;
+    let plan = agent.ctl(&["job", "plan", "-var", "version=2", EXAMPLE]).await.expect_code(1).stdout;
     assert!(plan.contains("(1 canary, 3 ignore)"), "{plan}");
     agent.ctl(&["job", "run", "-detach", "-var", "version=2", EXAMPLE]).await.expect_ok();
     let waiting = until_deployment(&agent, "canary", 1, |found| found["TaskGroups"]["web"]["HealthyAllocs"] == 1).await;
     assert_eq!(waiting["StatusDescription"], "Deployment is running but requires manual promotion");
     until_versions_run(&agent, "canary", &[0, 0, 0, 1]).await;
     until_tags(&agent, &["canary", "live", "live", "live"]).await;
-    let scaled = agent.ctl(&["job", "scale", "canary", "4"]).await.code(1).stderr;
-    assert!(scaled.contains("job scaling blocked due to active deployment"), "{scaled}");
-    let unblocked = agent.ctl(&["deployment", "unblock", id_of(&waiting)]).await.code(1).stderr;
-    assert!(unblocked.contains("can't unblock running deployment"), "{unblocked}");
+    let scale_error = agent.ctl(&["job", "scale", "canary", "4"]).await.expect_code(1).stderr;
+    assert!(scale_error.contains("job scaling blocked due to active deployment"), "{scale_error}");
+    let unblock_error = agent.ctl(&["deployment", "unblock", id_of(&waiting)]).await.expect_code(1).stderr;
+    assert!(unblock_error.contains("can't unblock running deployment"), "{unblock_error}");
 
     let promoted = agent.ctl(&["job", "promote", "canary"]).await.expect_ok();
     assert!(promoted.contains("Deployment completed successfully"), "{promoted}");
     let before = until_versions_run(&agent, "canary", &[1, 1, 1]).await;
     assert!(before.iter().any(|allocation| allocation["ID"] == waiting["TaskGroups"]["web"]["PlacedCanaries"][0]));
     until_tags(&agent, &["live"; 3]).await;
-    let repeated = agent.ctl(&["job", "promote", "canary"]).await.code(1).stderr;
+    let repeated = agent.ctl(&["job", "promote", "canary"]).await.expect_code(1).stderr;
     assert!(repeated.contains(": can't promote terminal deployment"), "{repeated}");
 
     agent.ctl(&["job", "run", "-detach", "-var", "version=3", EXAMPLE]).await.expect_ok();
@@ -176,7 +176,7 @@ async fn a_system_job_has_canaries_reverts_and_scales_between_zero_and_one() {
     agent.ctl(&["job", "promote", "web"]).await.expect_ok();
     until_deployment_status(&agent, 3, "successful").await;
 
-    let refused = agent.ctl(&["job", "scale", "web", "2"]).await.code(1).stderr;
+    let refused = agent.ctl(&["job", "scale", "web", "2"]).await.expect_code(1).stderr;
     assert!(refused.contains("can only be scaled between 0 and 1"), "{refused}");
     agent.ctl(&["job", "scale", "-detach", "web", "0"]).await.expect_ok();
     until_versions_run(&agent, "web", &[]).await;

@@ -36,8 +36,8 @@ async fn private_keys_are_in_no_log_and_no_snapshot() {
     let [keystore] = keystores.as_slice() else { panic!("one keystore, not {keystores:?}") };
     use std::os::unix::fs::MetadataExt as _;
     assert_eq!(std::fs::metadata(keystore).unwrap().mode() & 0o777, 0o600);
-    let root_key = std::fs::read(keystore).unwrap()[KEYSTORE_HEADER_LEN..].to_vec();
-    assert_eq!(root_key.len(), 32);
+    let keystore_key = std::fs::read(keystore).unwrap()[KEYSTORE_HEADER_LEN..].to_vec();
+    assert_eq!(keystore_key.len(), 32);
 
     assert!(
         other_files.iter().any(|path| process::file_contains(path, &public_key)),
@@ -45,9 +45,9 @@ async fn private_keys_are_in_no_log_and_no_snapshot() {
     );
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into_bytes();
     let secrets = [
-        root_key.clone(),
-        hex(&root_key),
-        base64::engine::general_purpose::STANDARD.encode(&root_key).into_bytes(),
+        keystore_key.clone(),
+        hex(&keystore_key),
+        base64::engine::general_purpose::STANDARD.encode(&keystore_key).into_bytes(),
         PLAINTEXT_KEY_PREFIX.to_vec(),
     ];
     for path in other_files {

@@ -50,7 +50,7 @@ async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0xff;
     std::fs::write(agent.path().join("broken.snap"), bytes).unwrap();
-    let refused = agent.ctl(&["operator", "snapshot", "restore", "broken.snap"]).await.code(1);
+    let refused = agent.ctl(&["operator", "snapshot", "restore", "broken.snap"]).await.expect_code(1);
     assert!(!refused.stderr.is_empty(), "{refused:?}");
     let listed = agent.ctl(&["job", "status"]).await.expect_ok();
     assert!(listed.contains("kept") && listed.contains("after"), "nothing has changed: {listed}");

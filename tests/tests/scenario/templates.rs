@@ -65,19 +65,19 @@ async fn a_task_waits_for_its_variable_and_restarts_with_each_good_value() {
 async fn signals_and_scripts_follow_changes_also_after_an_agent_restart() {
     let mut agent = Agent::durable().await;
     put_variable(&agent, "one").await;
-    let script = "change_mode = \"script\"\nchange_script {\n command = \"/bin/sh\"\n \
+    let change_script = "change_mode = \"script\"\nchange_script {\n command = \"/bin/sh\"\n \
                   args = [\"-c\", \"cat local/b >> local/seen\"]\n timeout = \"30s\"\n run_on_first_render = true\n}";
     let blocks = [
         template("local/a", VALUE_TEMPLATE, "change_mode = \"signal\"\nchange_signal = \"SIGHUP\""),
         template(
             "local/b",
             r#"{% set v = nomad_var(path="app") %}{{ v.value }},"#,
-            &format!("engine = \"tera\"\n{script}"),
+            &format!("engine = \"tera\"\n{change_script}"),
         ),
         template("local/once", VALUE_TEMPLATE, "once = true"),
     ];
-    let task = format!("trap 'echo $(cat local/a) $(cat local/once)' HUP; echo ready; {IDLE_SCRIPT}");
-    run_job(&agent, "app", &job("app", &task, &blocks.concat())).await;
+    let task_script = format!("trap 'echo $(cat local/a) $(cat local/once)' HUP; echo ready; {IDLE_SCRIPT}");
+    run_job(&agent, "app", &job("app", &task_script, &blocks.concat())).await;
     until_logged(&agent, "app", "ready\n").await;
     let allocation = until_event(&agent, "app", "Template successfully ran script").await;
 
@@ -120,11 +120,11 @@ async fn container_sees_changes_to_a_bind_mounted_template() {
     put_variable(&agent, "one").await;
     let block =
         template("${NOMAD_TASK_DIR}/conf", VALUE_TEMPLATE, "change_mode = \"signal\"\nchange_signal = \"SIGHUP\"");
-    let task = format!("trap 'cat /etc/conf' HUP; cat /etc/conf; {IDLE_SCRIPT}");
+    let task_script = format!("trap 'cat /etc/conf' HUP; cat /etc/conf; {IDLE_SCRIPT}");
     run_job(
         &agent,
         "app",
-        &containers::to_docker_job(&job("app", &task, &block), &image, r#"volumes = ["local/conf:/etc/conf"]"#),
+        &containers::to_docker_job(&job("app", &task_script, &block), &image, r#"volumes = ["local/conf:/etc/conf"]"#),
     )
     .await;
     until_logged(&agent, "app", "one").await;
@@ -138,17 +138,17 @@ async fn the_command_line_renders_what_a_task_gets_and_follows_changes() {
     let services = r#"{{ range service "web" }}{{ .Address }}:{{ .Port }} {{ .Tags }} {{ .Node }}{{ end }}"#;
     let service = "service {\n name = \"web\"\n address = \"192.0.2.7\"\n port = \"http\"\n tags = [\"a\"]\n}\n";
     let blocks = format!("{service}{}", template("local/a", services, "change_mode = \"noop\""));
-    let task = format!("until [ -s local/a ]; do sleep 0.05; done; cat local/a; {IDLE_SCRIPT}");
+    let task_script = format!("until [ -s local/a ]; do sleep 0.05; done; cat local/a; {IDLE_SCRIPT}");
     let port = nomadd_tests::agent::free_port();
     let network = format!("network {{\n port \"http\" {{\n static = {port}\n }}\n }}\n task \"t\"");
-    run_job(&agent, "web", &job("web", &task, &blocks).replace("task \"t\"", &network)).await;
+    run_job(&agent, "web", &job("web", &task_script, &blocks).replace("task \"t\"", &network)).await;
     let expected = format!("192.0.2.7:{port} [a] {}", agent.get("/v1/nodes").await[0]["Name"].as_str().unwrap());
     until_logged(&agent, "web", &expected).await;
     agent.write_file("services.tpl", services);
     assert_eq!(agent.ctl(&["template", "render", "services.tpl"]).await.expect_ok(), expected);
 
     agent.write_file("value.tpl", VALUE_TEMPLATE);
-    let missing = agent.ctl(&["template", "render", "value.tpl"]).await.code(1);
+    let missing = agent.ctl(&["template", "render", "value.tpl"]).await.expect_code(1);
     assert!(missing.stderr.contains("Missing: nomad.var.block(app@default.global)"), "{missing:?}");
     let watching = agent.spawn_ctl("watch", &["template", "render", "value.tpl", "-watch"]);
     put_variable(&agent, "one").await;

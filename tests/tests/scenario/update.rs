@@ -13,7 +13,7 @@ async fn destructive_update_respects_max_parallel() {
     agent.write_file("web.nomad.hcl", &job_text("one"));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     agent.write_file("web.nomad.hcl", &job_text("two"));
-    let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.code(1).stdout;
+    let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.expect_code(1).stdout;
     assert!(plan.contains("(1 create/destroy update, 3 ignore)"), "{plan}");
     let run = agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     assert!(run.contains("Deployment completed successfully"), "{run}");
@@ -32,9 +32,12 @@ async fn destructive_update_respects_max_parallel() {
     let mut newest: Vec<&Value> = allocations.iter().filter(|allocation| allocation["JobVersion"] == 1).collect();
     newest.sort_by_key(|allocation| allocation["CreateIndex"].as_u64());
     for pair in newest.windows(2) {
-        let healthy = pair[0]["DeploymentStatus"]["ModifyIndex"].as_u64().unwrap();
-        let created = pair[1]["CreateIndex"].as_u64().unwrap();
-        assert!(healthy < created, "created at {created}, its predecessor healthy at {healthy}: {pair:?}");
+        let healthy_index = pair[0]["DeploymentStatus"]["ModifyIndex"].as_u64().unwrap();
+        let create_index = pair[1]["CreateIndex"].as_u64().unwrap();
+        assert!(
+            healthy_index < create_index,
+            "created at {create_index}, its predecessor healthy at {healthy_index}: {pair:?}"
+        );
         assert_eq!(pair[0]["DeploymentStatus"]["Healthy"], true);
     }
     let names: std::collections::BTreeSet<_> = newest.iter().map(|alloc| alloc["Name"].as_str().unwrap()).collect();

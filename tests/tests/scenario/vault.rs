@@ -11,7 +11,7 @@ use self::server::Vault;
 use super::containers::{run_job, task_events, until_status};
 use super::identity::support::{IDLE_SCRIPT, durable_config, job, read_task_file, template, until_event, until_file};
 
-const NOOP: &str = "change_mode = \"noop\"";
+const CHANGE_MODE_NOOP: &str = "change_mode = \"noop\"";
 
 async fn start(flags: &[&str], token_ttl: &str) -> Option<(Vault, Agent)> {
     let Some(vault) = Vault::start(flags).await else {
@@ -54,7 +54,7 @@ async fn a_task_keeps_its_token_and_certificate_until_the_token_is_revoked() {
         "vault {}\nsecret \"app\" {\n provider = \"vault\"\n path = \"secret/data/app\"\n config {\n engine = \"kv_v2\"\n }\n}\n\
          env {\n PASSWORD = \"${secret.app.password}\"\n}\n"
             .to_owned(),
-        template("secrets/go", r#"{{ with secret "secret/app" }}{{ .Data.data.password }} {{ .Data.data.port }}{{ end }} {{ secrets "secret" }}"#, NOOP),
+        template("secrets/go", r#"{{ with secret "secret/app" }}{{ .Data.data.password }} {{ .Data.data.port }}{{ end }} {{ secrets "secret" }}"#, CHANGE_MODE_NOOP),
         template("secrets/tera", r#"{% set s = secret(path="secret/data/app?version=1") %}{{ s.Data.data.password }}"#, "engine = \"tera\""),
         template("secrets/a.pem", &format!("{{{{ with pkiCert {issue} }}}}{{{{ .Cert }}}}{{{{ end }}}}"), ""),
         template("secrets/b.pem", &format!("{{{{ with secret {issue} }}}}{{{{ .Data.certificate }}}}{{{{ end }}}}"), ""),
@@ -103,7 +103,7 @@ async fn a_task_keeps_its_token_and_certificate_until_the_token_is_revoked() {
 #[ignore = "slow: needs vault"]
 async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
     let Some((vault, agent)) = start(&[], "1h").await else { return };
-    let blocks = template("secrets/a", r#"{{ (secret "secret/app").Data.data.password }}"#, NOOP);
+    let blocks = template("secrets/a", r#"{{ (secret "secret/app").Data.data.password }}"#, CHANGE_MODE_NOOP);
     let app = |name: &str, role: &str| job(name, IDLE_SCRIPT, &format!("vault {{\n role = {role:?}\n}}\n{blocks}"));
     run_job(&agent, "stranger", &app("stranger", "nope")).await;
     let refused = task_events(&until_status(&agent, "stranger", "failed").await);
@@ -142,7 +142,8 @@ async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
 async fn a_lease_is_renewed_across_an_agent_restart_and_replaced_when_it_is_revoked() {
     let Some((vault, mut agent)) = start(&["-dev-leased-kv", "-dev-kv-v1"], "1h").await else { return };
     vault.put("secret/db", json!({"password": "one", "ttl": "12s"})).await;
-    let blocks = "vault {}\n".to_owned() + &template("secrets/lease", r#"{{ (secret "secret/db").LeaseID }}"#, NOOP);
+    let blocks =
+        "vault {}\n".to_owned() + &template("secrets/lease", r#"{{ (secret "secret/db").LeaseID }}"#, CHANGE_MODE_NOOP);
     run_job(&agent, "app", &job("app", IDLE_SCRIPT, &blocks)).await;
     let allocation = until_status(&agent, "app", "running").await;
     let lease = read_task_file(&agent, &allocation, "secrets/lease");

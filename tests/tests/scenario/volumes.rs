@@ -102,7 +102,7 @@ async fn unavailable_volumes_are_named() {
     .await;
     let unknown = with_mounts(&jobs::service("bad", 1, "", "exit 0"), "/d", "/f");
     agent.write_file("bad.nomad.hcl", &unknown);
-    let refused = agent.ctl(&["job", "run", "bad.nomad.hcl"]).await.code(1);
+    let refused = agent.ctl(&["job", "run", "bad.nomad.hcl"]).await.expect_code(1);
     assert!(refused.stderr.contains("references undefined volume d"), "{refused:?}");
     let csi = VOLUMES.replace("type = \"host\"\n  source = \"data\"", "type = \"csi\"\n  source = \"data\"");
     agent.write_file("csi.nomad.hcl", &with_mounts(&jobs::service("csi", 1, &csi, "exit 0"), "/d", "/f"));

@@ -46,10 +46,10 @@ struct Inner {
 impl DirectoryChange {
     fn apply(self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
-            Self::Create(path, file) => drop(names.insert(path, file)),
+            Self::Create(path, inode) => drop(names.insert(path, inode)),
             Self::Rename(from, to) => {
-                if let Some(file) = names.remove(&from) {
-                    names.insert(to, file);
+                if let Some(inode) = names.remove(&from) {
+                    names.insert(to, inode);
                 }
             }
             Self::Remove(path) => drop(names.remove(&path)),
@@ -63,7 +63,7 @@ pub struct Storage {
     inner: Mutex<Inner>,
     pub full: AtomicBool,
     pub sync_fails: AtomicBool,
-    incarnations: AtomicU64,
+    current_incarnation: AtomicU64,
     mutant: Option<Mutant>,
     random: Random,
 }
@@ -74,7 +74,7 @@ impl Storage {
             inner: Mutex::default(),
             full: AtomicBool::new(false),
             sync_fails: AtomicBool::new(false),
-            incarnations: AtomicU64::new(0),
+            current_incarnation: AtomicU64::new(0),
             mutant,
             random,
         })
@@ -84,13 +84,13 @@ impl Storage {
     pub fn view(self: &Arc<Self>) -> Arc<DiskView> {
         Arc::new(DiskView {
             storage: Arc::clone(self),
-            incarnation: self.incarnations.fetch_add(1, Ordering::SeqCst) + 1,
+            incarnation: self.current_incarnation.fetch_add(1, Ordering::SeqCst) + 1,
         })
     }
 
     /// Simulates a power loss, which keeps a random part of the unsynced data.
     pub fn crash(&self) {
-        self.incarnations.fetch_add(1, Ordering::SeqCst);
+        self.current_incarnation.fetch_add(1, Ordering::SeqCst);
         let mut inner = self.inner.lock().unwrap();
         let surviving_changes = self.random.below(inner.unsynced_changes.len() as u64 + 1) as usize;
         let mut names = std::mem::take(&mut inner.durable_names);
@@ -114,7 +114,7 @@ impl Storage {
         }
         let Inner { contents, names, .. } = &mut *inner;
         let used: BTreeSet<u64> = names.values().copied().collect();
-        contents.retain(|file, _| used.contains(file));
+        contents.retain(|inode, _| used.contains(inode));
     }
 
     /// A copy of the current content, as if all of it were synced.
@@ -164,7 +164,11 @@ const ENOSPC: i32 = 28;
 
 impl DiskView {
     fn check_alive(&self) -> io::Result<()> {
-        if self.storage.incarnations.load(Ordering::SeqCst) == self.incarnation { Ok(()) } else { Err(os_error(EIO)) }
+        if self.storage.current_incarnation.load(Ordering::SeqCst) == self.incarnation {
+            Ok(())
+        } else {
+            Err(os_error(EIO))
+        }
     }
     fn check_writable(&self) -> io::Result<()> {
         self.check_alive()?;
@@ -204,7 +208,7 @@ impl Disk for SimDisk {
     }
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.0.check_alive()?;
-        let file = match mode {
+        let inode = match mode {
             OpenMode::Read | OpenMode::Write => {
                 let inner = self.0.storage.inner.lock().unwrap();
                 *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?
@@ -213,15 +217,15 @@ impl Disk for SimDisk {
                 self.0.check_writable()?;
                 let mut inner = self.0.storage.inner.lock().unwrap();
                 inner.last_inode += 1;
-                let file = inner.last_inode;
-                inner.contents.insert(file, FileContent::default());
-                let change = DirectoryChange::Create(path.to_owned(), file);
+                let inode = inner.last_inode;
+                inner.contents.insert(inode, FileContent::default());
+                let change = DirectoryChange::Create(path.to_owned(), inode);
                 change.clone().apply(&mut inner.names);
                 inner.unsynced_changes.push(change);
-                file
+                inode
             }
         };
-        Ok(Arc::new(SimFile { view: Arc::clone(&self.0), inode: file }))
+        Ok(Arc::new(SimFile { view: Arc::clone(&self.0), inode }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.check_alive()?;
@@ -229,8 +233,8 @@ impl Disk for SimDisk {
             && to.extension().is_some_and(|extension| extension == "snapshot")
         {
             let mut inner = self.0.storage.inner.lock().unwrap();
-            let file = inner.names.get(from).copied();
-            if let Some(content) = file.and_then(|file| inner.contents.get_mut(&file)) {
+            let inode = inner.names.get(from).copied();
+            if let Some(content) = inode.and_then(|inode| inner.contents.get_mut(&inode)) {
                 let tampered = tamper::without_namespaces(&content.current);
                 content.current.clone_from(&tampered);
                 content.durable = tampered;

@@ -33,7 +33,7 @@ pub struct Host {
     pub address: String,
     pub storage: Arc<Storage>,
     pub running: Option<RunningServer>,
-    pub incarnations: u64,
+    pub start_count: u64,
     /// The offset of its wall clock.
     pub skew_ms: Arc<AtomicI64>,
     /// Its disk has lost the log but still has the server's ID.
@@ -50,13 +50,13 @@ impl Host {
         let skew_ms = Arc::new(AtomicI64::new(random.below(1000) as i64 - 500));
         let keystore_dir = tempfile::tempdir().unwrap();
         let (address, net) = (format!("s{number}:4647"), Arc::clone(net));
-        let (running, incarnations, log_lost, disk_images) = (None, 0, false, Vec::new());
+        let (running, start_count, log_lost, disk_images) = (None, 0, false, Vec::new());
         Self {
             number,
             address,
             storage,
             running,
-            incarnations,
+            start_count,
             skew_ms,
             log_lost,
             disk_images,
@@ -97,7 +97,7 @@ impl Host {
 
     /// Opens the disk and starts serving.
     pub async fn start(&mut self) -> Result<(), String> {
-        self.incarnations += 1;
+        self.start_count += 1;
         let incarnation = Incarnation::start();
         let runtime = Runtime::simulated(self.random.seed());
         self.drive_clock(runtime.clock.clone(), incarnation.clone());
@@ -200,7 +200,7 @@ impl Host {
 
     /// Gives the host a new address.
     pub fn change_address(&mut self) {
-        self.address = format!("s{}:{}", self.number, 5000 + self.incarnations);
+        self.address = format!("s{}:{}", self.number, 5000 + self.start_count);
     }
 
     /// Saves an image of the disk, for the mutant that restores it.

@@ -31,7 +31,7 @@ pub struct Invariants {
     reports: BTreeMap<AllocationId, u64>,
     reports_index: u64,
     pub launches: Launches,
-    checked_steps: u64,
+    checked_states: u64,
     pub states_compared: u64,
     pub violations: Vec<String>,
 }
@@ -60,11 +60,11 @@ impl Invariants {
             }
             let index = running.raft.applied_index();
             let (incarnation, previous) =
-                self.last_applied.insert(host.number, (host.incarnations, index)).unwrap_or_default();
-            if incarnation == host.incarnations && index == previous {
+                self.last_applied.insert(host.number, (host.start_count, index)).unwrap_or_default();
+            if incarnation == host.start_count && index == previous {
                 continue;
             }
-            if incarnation == host.incarnations && index < previous {
+            if incarnation == host.start_count && index < previous {
                 self.violations.push(format!("s{} went back from index {previous} to {index}", host.number));
             }
             let state = running.raft.state();
@@ -92,8 +92,8 @@ impl Invariants {
 
     /// Checks a state that was not seen before.
     fn check_state(&mut self, server: usize, index: u64, state: &State) {
-        self.checked_steps += 1;
-        if self.checked_steps.is_multiple_of(8) {
+        self.checked_states += 1;
+        if self.checked_states.is_multiple_of(8) {
             self.violations.extend(
                 state.verify().into_iter().map(|violation| format!("at index {index} on s{server} {violation}")),
             );

@@ -40,7 +40,7 @@ pub struct Nemesis {
     random: Random,
     net: Arc<Net>,
     workload: Arc<Workload>,
-    nodes: Vec<String>,
+    node_addresses: Vec<String>,
     next_fault_at: Instant,
     recoveries: Vec<(Instant, Recovery)>,
     /// Crashes the next server that grants a vote.
@@ -59,15 +59,15 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(100);
 type StepResult = Result<(), Vec<String>>;
 
 impl Nemesis {
-    pub fn new(random: Random, net: &Arc<Net>, workload: &Arc<Workload>, nodes: &[FakeNode]) -> Self {
-        let nodes = nodes.iter().map(|node| node.address.clone()).collect();
+    pub fn new(random: Random, net: &Arc<Net>, workload: &Arc<Workload>, node_addresses: &[FakeNode]) -> Self {
+        let node_addresses = node_addresses.iter().map(|node| node.address.clone()).collect();
         let (net, workload, last_image_at) = (Arc::clone(net), Arc::clone(workload), Instant::now());
         let next_fault_at = last_image_at + Duration::from_millis(500);
         Self {
             random,
             net,
             workload,
-            nodes,
+            node_addresses,
             next_fault_at,
             recoveries: Vec::new(),
             crash_next_voter: false,
@@ -102,8 +102,8 @@ impl Nemesis {
             return Err(vec![format!("s{index} does not start again: {error}")]);
         }
         self.log(format!("s{index} is up"));
-        let refusal = hosts[index].running.as_ref().and_then(|running| running.raft.exclusion_reason());
-        if hosts[index].log_lost && refusal.is_none() {
+        let exclusion_reason = hosts[index].running.as_ref().and_then(|running| running.raft.exclusion_reason());
+        if hosts[index].log_lost && exclusion_reason.is_none() {
             return Err(vec![format!("s{index} has lost its log and still participates")]);
         }
         Ok(())
@@ -125,7 +125,8 @@ impl Nemesis {
             hosts.iter_mut().for_each(Host::save_disk_image);
         }
         let mut due = Vec::new();
-        self.recoveries.retain_mut(|(due_at, recovery)| { let is_due = *due_at <= now;
+        self.recoveries.retain_mut(|(due_at, recovery)| {
+            let is_due = *due_at <= now;
             if is_due {
                 due.push(std::mem::replace(recovery, Recovery::Reconnect));
             }
@@ -275,7 +276,7 @@ impl Nemesis {
                 self.schedule_recovery(300, 2500, Recovery::Reconnect);
             }
             13 => {
-                let node = self.random.pick(&self.nodes).clone();
+                let node = self.random.pick(&self.node_addresses).clone();
                 self.log(format!("node {node} is cut off"));
                 for host in hosts.iter() {
                     self.net.cut(&node, &host.address);
@@ -303,14 +304,14 @@ impl Nemesis {
         health.retain(|peer| peer.voter && peer.last_contact.is_some_and(|age| age < RECENT_CONTACT));
         let is_healthy =
             |host: &Host| !host.log_lost && health.iter().any(|peer| host.has_identity(peer.id, &peer.server));
-        !leader.raft.configuration().is_joint && hosts.iter().filter(|host| host.incarnations > 0).all(is_healthy)
+        !leader.raft.configuration().is_joint && hosts.iter().filter(|host| host.start_count > 0).all(is_healthy)
     }
 
     /// Makes a server join, leave, change address, or lose its disk.
     async fn change_membership(&mut self, hosts: &mut [Host], target: usize) {
         match self.random.below(6) {
             0 => {
-                if let Some(unused_host) = hosts.iter().position(|host| host.incarnations == 0) {
+                if let Some(unused_host) = hosts.iter().position(|host| host.start_count == 0) {
                     self.log(format!("s{unused_host} joins as a new server"));
                     self.schedule_recovery(0, 100, Recovery::Restart(unused_host));
                 }

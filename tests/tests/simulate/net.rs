@@ -64,8 +64,8 @@ struct Delivery {
 /// The network of all hosts.
 pub struct Net {
     listeners: Mutex<BTreeMap<String, Listener>>,
-    cut: Mutex<BTreeSet<(String, String)>>,
-    slow: Mutex<BTreeSet<String>>,
+    cut_links: Mutex<BTreeSet<(String, String)>>,
+    slow_hosts: Mutex<BTreeSet<String>>,
     deliveries: Mutex<BTreeMap<EvaluationId, Delivery>>,
     /// The newest token of each term.
     newest_tokens: Mutex<BTreeMap<u64, u64>>,
@@ -98,8 +98,8 @@ impl Net {
     pub fn new(random: Random, trace: Trace, extra_faults: ExtraFaults, mutant: Option<Mutant>) -> Arc<Self> {
         Arc::new(Self {
             listeners: Mutex::default(),
-            cut: Mutex::default(),
-            slow: Mutex::default(),
+            cut_links: Mutex::default(),
+            slow_hosts: Mutex::default(),
             deliveries: Mutex::default(),
             newest_tokens: Mutex::default(),
             replay_cache: Mutex::default(),
@@ -126,20 +126,20 @@ impl Net {
         self.listeners.lock().unwrap().remove(address);
     }
     pub fn cut(&self, from: &str, to: &str) {
-        self.cut.lock().unwrap().insert((from.to_owned(), to.to_owned()));
+        self.cut_links.lock().unwrap().insert((from.to_owned(), to.to_owned()));
     }
     pub fn reconnect(&self) {
-        self.cut.lock().unwrap().clear();
-        self.slow.lock().unwrap().clear();
+        self.cut_links.lock().unwrap().clear();
+        self.slow_hosts.lock().unwrap().clear();
         self.loss_rate.store(0, Ordering::SeqCst);
         self.duplicate_rate.store(0, Ordering::SeqCst);
         self.max_delay_ms.store(3, Ordering::SeqCst);
     }
     pub fn slow(&self, address: &str) {
-        self.slow.lock().unwrap().insert(address.to_owned());
+        self.slow_hosts.lock().unwrap().insert(address.to_owned());
     }
     fn is_cut(&self, from: &str, to: &str) -> bool {
-        self.cut.lock().unwrap().contains(&(from.to_owned(), to.to_owned()))
+        self.cut_links.lock().unwrap().contains(&(from.to_owned(), to.to_owned()))
     }
     /// Whether a server listens at an address and is reachable in both directions.
     pub fn is_reachable(&self, from: &str, to: &str) -> bool {
@@ -270,15 +270,15 @@ impl Link {
     /// Delays a message, and returns whether it arrives.
     async fn deliver(&self, from: &str, to: &str) -> bool {
         let (net, max_delay_ms) = (&self.net, self.net.max_delay_ms.load(Ordering::SeqCst));
-        let mut delay = 100 + net.random.below(900);
+        let mut delay_us = 100 + net.random.below(900);
         if net.random.chance(100) {
-            delay += net.random.below(max_delay_ms * 1000);
+            delay_us += net.random.below(max_delay_ms * 1000);
         }
-        if net.slow.lock().unwrap().contains(from) {
-            delay += 20_000 + net.random.below(180_000);
+        if net.slow_hosts.lock().unwrap().contains(from) {
+            delay_us += 20_000 + net.random.below(180_000);
         }
         let lost = net.random.chance(net.loss_rate.load(Ordering::SeqCst));
-        tokio::time::sleep(Duration::from_micros(delay)).await;
+        tokio::time::sleep(Duration::from_micros(delay_us)).await;
         !lost && !net.is_cut(from, to)
     }
     fn find_listener(&self) -> Result<Listener, RpcError> {
@@ -410,7 +410,8 @@ impl Connection for Link {
         if !incarnation.is_alive() || !self.deliver(&self.to, &self.from).await || !self.incarnation.is_alive() {
             return Err(self.time_out().await);
         }
-        let response = result.map_err(|_| RpcError::ConnectionLost { address: self.to.clone(), reason: "it ended".into() })??;
+        let response =
+            result.map_err(|_| RpcError::ConnectionLost { address: self.to.clone(), reason: "it ended".into() })??;
         net.trace.hash_bytes(format!("{}<{} {method:?} {}", self.from, self.to, size(&response)).as_bytes());
         match method {
             Method::EvaluationDequeue if net.is_mutant_active(Mutant::DuplicateEvaluation) && response.len() > 40 => {

@@ -244,14 +244,14 @@ impl FakeNode {
         let state = if is_terminal { TaskStatus::Dead } else { TaskStatus::Running };
         let failed = status == ClientStatus::Failed;
         let state = TaskState { state, failed, ..TaskState::default() };
-        let healthy = (status == ClientStatus::Running)
+        let deployment_status = (status == ClientStatus::Running)
             .then(|| AllocDeploymentStatus { healthy: Some(true), ..AllocDeploymentStatus::default() });
         inner.queue.push_back(AllocationUpdate {
             id,
             client_status: status,
             client_description: number.to_string().into(),
             task_states: [("t".into(), state)].into(),
-            deployment_status: healthy,
+            deployment_status,
             ..AllocationUpdate::default()
         });
         self.wake.notify_one();

@@ -46,13 +46,13 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
         let version = state.job("default", JOB).map_or(0, |job| job.version);
         let (counter, succeeded) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
             (Some((id, DeploymentStatus::Paused)), 0..=6) => {
-                ("resumptions", set_progress(&workload, id, PauseAction::Resume).await)
+                ("resumptions", set_paused(&workload, id, PauseAction::Resume).await)
             }
             (Some((id, _)), 0..=5) => (
                 "promotions",
                 workload.call(async |server| deployments::promote(&server, caller, id, None).await).await.is_some(),
             ),
-            (Some((id, _)), 6) => ("pauses", set_progress(&workload, id, PauseAction::Pause).await),
+            (Some((id, _)), 6) => ("pauses", set_paused(&workload, id, PauseAction::Pause).await),
             (Some((id, _)), 7) => (
                 "failed deployments",
                 workload.call(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
@@ -74,9 +74,9 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
     }
 }
 
-async fn set_progress(workload: &Workload, id: DeploymentId, progress: PauseAction) -> bool {
+async fn set_paused(workload: &Workload, id: DeploymentId, action: PauseAction) -> bool {
     workload
-        .call(async |server| deployments::set_paused(&server, &Caller::anonymous(), id, progress).await)
+        .call(async |server| deployments::set_paused(&server, &Caller::anonymous(), id, action).await)
         .await
         .is_some()
 }

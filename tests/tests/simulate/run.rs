@@ -68,16 +68,16 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Outcome {
 async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     let trace = Trace::start();
     let random = Random::new(seed, 1);
-    let count = [3, 3, 4, 5][random.below(4) as usize];
-    let (servers, clocks) = (random.chance(400), random.chance(400));
+    let server_count = [3, 3, 4, 5][random.below(4) as usize];
+    let (server_faults, clock_faults) = (random.chance(400), random.chance(400));
     // A mutant is found sooner without the faults that it does not need.
     let extra_faults = ExtraFaults {
-        servers: servers && mutant.is_none(),
-        clocks: mutant.map_or(clocks, |mutant| mutant == Mutant::OneClock),
+        servers: server_faults && mutant.is_none(),
+        clocks: mutant.map_or(clock_faults, |mutant| mutant == Mutant::OneClock),
     };
     let net = Net::new(Random::new(seed, 2), trace.clone(), extra_faults, mutant);
     // One server joins later.
-    let host_count = count + usize::from(extra_faults.servers);
+    let host_count = server_count + usize::from(extra_faults.servers);
     let mut hosts: Vec<Host> =
         (0..host_count).map(|number| Host::new(number, &net, Random::new(seed, 10 + number as u64))).collect();
     let mut invariants = Invariants::new(extra_faults);
@@ -97,7 +97,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     });
     let mut nodes = Vec::new();
     let violations = async {
-        bootstrap_cluster(&mut hosts[..count], &trace).await?;
+        bootstrap_cluster(&mut hosts[..server_count], &trace).await?;
         publish_servers(&hosts, &workload);
         nodes.extend((0..workload.node_count as u8).map(|number| FakeNode::start(number, &net)));
         wait_for_nodes(&hosts).await?;
@@ -171,7 +171,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         "entries",
         hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.applied_index())).max().unwrap_or(0),
     );
-    counts.insert("incarnations", hosts.iter().map(|host| host.incarnations).sum());
+    counts.insert("incarnations", hosts.iter().map(|host| host.start_count).sum());
     counts.insert("virtual ms", trace.started_at().elapsed().as_millis() as u64);
     Outcome { hash: trace.hash(), lines: trace.lines(), violations, counts }
 }

@@ -13,7 +13,7 @@ fn u32_at(bytes: &[u8], offset: usize) -> Option<usize> {
 }
 
 /// Applies the mutant to the log records of a batch that is being written to the segment with the content `file`.
-pub fn alter_log_records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, vote: &mut Option<Vec<u8>>) {
+pub fn alter_log_records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, last_vote: &mut Option<Vec<u8>>) {
     const BATCH_HEADER_LEN: usize = 24;
     const RECORD_HEADER_LEN: usize = 12;
     let Some(salt) = u32_at(file, 48) else { return };
@@ -27,10 +27,10 @@ pub fn alter_log_records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, 
             return;
         }
         match (mutant, kind) {
-            (Some(Mutant::VoteNotPersisted), 2) => match vote {
+            (Some(Mutant::VoteNotPersisted), 2) => match last_vote {
                 // A server's winning vote for itself is kept; only votes granted to others are forgotten.
                 Some(previous_vote) if batch[body.end - 1] == 0 => batch[body.clone()].copy_from_slice(previous_vote),
-                _ => *vote = Some(batch[body.clone()].to_vec()),
+                _ => *last_vote = Some(batch[body.clone()].to_vec()),
             },
             (Some(Mutant::LostTruncation), 4) => {
                 batch[body.start..body.start + 8].copy_from_slice(&u64::MAX.to_le_bytes())

@@ -243,8 +243,9 @@ pub async fn run_client(workload: Arc<Workload>, number: u64) {
                 workload.write(&name, server_index, &target, job, expected, number * 1_000_000 + written).await;
             }
             4..=6 => {
-                let stale = workload.mutant == Some(Mutant::LeaseRead);
-                let Some((server_index, source)) = (if stale { workload.leader() } else { workload.any_server() })
+                let is_lease_read = workload.mutant == Some(Mutant::LeaseRead);
+                let Some((server_index, source)) =
+                    (if is_lease_read { workload.leader() } else { workload.any_server() })
                 else {
                     continue;
                 };
@@ -277,9 +278,9 @@ pub async fn run_rival_worker(workload: Arc<Workload>) {
         let (state, now) = (source.server.state(), source.server.runtime().clock.now());
         drop(source);
         let job = *workload.random.pick(&JOBS);
-        let Some(found) = state.job("default", job) else { continue };
+        let Some(stored_job) = state.job("default", job) else { continue };
         number += 1;
-        let plan = make_plan(&workload, &state, found, (0xaa, number), now);
+        let plan = build_plan(&workload, &state, stored_job, (0xaa, number), now);
         submit_plan(&workload, server_index, plan).await;
     }
 }
@@ -323,10 +324,10 @@ pub async fn run_filler(workload: Arc<Workload>) {
         let registered = tokio::time::timeout(REQUEST_TIMEOUT, async move { raft.propose(register).await }).await;
         let (state, now) = (leader.server.state(), leader.server.runtime().clock.now());
         drop(leader);
-        let Some(found) = state.job("default", FILLER_JOB).filter(|_| matches!(registered, Ok(Ok(_)))) else {
+        let Some(stored_job) = state.job("default", FILLER_JOB).filter(|_| matches!(registered, Ok(Ok(_)))) else {
             continue;
         };
-        let plan = make_plan(&workload, &state, found, (0xbb, number), now);
+        let plan = build_plan(&workload, &state, stored_job, (0xbb, number), now);
         submit_plan(&workload, server_index, plan).await;
     }
 }
@@ -366,7 +367,7 @@ pub async fn reregister_jobs(workload: &Workload) {
 
 /// Schedules a job for an evaluation that is not in the state. Returns the plan and its follow-up evaluations, which a
 /// real worker also commits in one entry.
-fn make_plan(
+fn build_plan(
     workload: &Workload,
     state: &State,
     job: &nomadd_model::Job,
@@ -396,18 +397,18 @@ async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(
     let job = plan.job_id.clone();
     tokio::time::sleep(workload.random.millis(1, 400)).await;
     let Some((leader_index, leader)) = workload.leader() else { return };
-    let placed: Vec<NodeId> =
+    let node_ids: Vec<NodeId> =
         plan.placements.iter().flat_map(|batch| &batch.placements).map(|placement| placement.node_id).collect();
     if workload.mutant == Some(Mutant::NoStaleCheck) {
         plan.snapshot_index = 0;
     }
     let results = PlanResults { plans: vec![plan], evaluations };
     let command = match workload.mutant {
-        Some(Mutant::NoFitCheck) => without_fit_check(&leader.server.state(), &placed, results),
+        Some(Mutant::NoFitCheck) => without_fit_check(&leader.server.state(), &node_ids, results),
         _ => Command::PlanResults(results),
     };
-    let proposed = async move { leader.raft.propose(command).await };
-    if let Ok(Ok(committed)) = tokio::time::timeout(REQUEST_TIMEOUT, proposed).await {
+    let proposal = async move { leader.raft.propose(command).await };
+    if let Ok(Ok(committed)) = tokio::time::timeout(REQUEST_TIMEOUT, proposal).await {
         workload.increment("rival plans");
         workload.trace.log(format!(
             "a rival's plan for {job} from s{server_index} was committed at s{leader_index}, index {}",

@@ -134,8 +134,11 @@ fn crates_use_only_their_allowed_dependencies() {
     for (member, allowed) in ALLOWED_DEPENDENCIES {
         let used_crates =
             crates.get(&format!("nomadd-{member}")).unwrap_or_else(|| panic!("there is no crate {member}"));
-        for used in used_crates.iter().filter_map(|name| name.strip_prefix("nomadd-")) {
-            assert!(allowed.contains(&used) || SHARED_HELPERS.contains(&used), "{member} must not use {used}");
+        for dependency in used_crates.iter().filter_map(|name| name.strip_prefix("nomadd-")) {
+            assert!(
+                allowed.contains(&dependency) || SHARED_HELPERS.contains(&dependency),
+                "{member} must not use {dependency}"
+            );
         }
     }
     let listed: BTreeSet<String> = ALLOWED_DEPENDENCIES.iter().map(|(member, _)| format!("nomadd-{member}")).collect();
@@ -154,10 +157,13 @@ fn crates_use_only_their_allowed_dependencies() {
 fn pure_crates_have_no_io_dependencies() {
     let crates = dependencies();
     for member in PURE_CRATES {
-        for used in &crates[&format!("nomadd-{member}")] {
+        for dependency in &crates[&format!("nomadd-{member}")] {
             // The module `files` of config reads the configuration files; the rest of that crate takes their text.
-            let is_exempt = (*member, used.as_str()) == ("config", "nomadd-fs");
-            assert!(is_exempt || !IO_CRATES.contains(&used.as_str()), "{member} is pure and must not use {used}");
+            let is_exempt = (*member, dependency.as_str()) == ("config", "nomadd-fs");
+            assert!(
+                is_exempt || !IO_CRATES.contains(&dependency.as_str()),
+                "{member} is pure and must not use {dependency}"
+            );
         }
     }
 }
@@ -179,7 +185,7 @@ fn cli_does_not_depend_on_daemon_internals() {
         "nomadd-runtime",
         "nomadd-template",
     ];
-    for used in dependencies()["nomadctl"].iter().filter(|name| name.starts_with("nomadd")) {
-        assert!(allowed.contains(&used.as_str()), "nomadctl must not use {used}");
+    for dependency in dependencies()["nomadctl"].iter().filter(|name| name.starts_with("nomadd")) {
+        assert!(allowed.contains(&dependency.as_str()), "nomadctl must not use {dependency}");
     }
 }

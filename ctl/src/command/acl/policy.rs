@@ -43,7 +43,7 @@ pub enum Command {
     List(Output),
     /// List the policies of your own token or workload identity
     #[command(name = "self")]
-    Own(Output),
+    SelfPolicies(Output),
 }
 
 /// Arguments of `acl policy apply`.
@@ -80,7 +80,7 @@ impl Command {
                 })
             }
             Self::List(output) => RESOURCE.list(&output, context, format_table).await,
-            Self::Own(output) => {
+            Self::SelfPolicies(output) => {
                 // This fails for a workload identity, which is not an ACL token.
                 let token = context.client.call::<AclToken>(Request::get("/v1/acl/token/self")).await;
                 if !output.is_machine_readable() && token.is_ok_and(|token| token.value.is_management()) {

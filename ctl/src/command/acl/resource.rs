@@ -89,7 +89,7 @@ impl Resource {
         self,
         output: &Output,
         context: &Context,
-        table: impl FnOnce(&[T]) -> Table,
+        format_table: impl FnOnce(&[T]) -> Table,
     ) -> CommandResult {
         let (request, action) =
             (Request::get(format!("/v1/acl/{}", self.list_route)), format!("listing {}", self.plural));
@@ -98,7 +98,10 @@ impl Resource {
         if !output.print(&objects)? {
             let objects: Vec<T> = serde_json::from_value(objects.into())
                 .map_err(|error| Failure::request(&action, &ApiError::Decode(error)))?;
-            println!("{}", if objects.is_empty() { self.empty_list.to_owned() } else { table(&objects).render() });
+            println!(
+                "{}",
+                if objects.is_empty() { self.empty_list.to_owned() } else { format_table(&objects).render() }
+            );
         }
         Ok(0)
     }

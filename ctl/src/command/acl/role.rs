@@ -111,7 +111,7 @@ impl Command {
     }
 }
 
-fn policies(role: &AclRole) -> String {
+fn format_policy_names(role: &AclRole) -> String {
     let mut names: Vec<&str> = role.policies.iter().map(|link| &*link.name).collect();
     names.sort_unstable();
     names.join(",")
@@ -122,7 +122,7 @@ fn format_role(role: &AclRole) -> String {
         .with("ID", role.id)
         .with("Name", &role.name)
         .with("Description", &role.description)
-        .with("Policies", policies(role))
+        .with("Policies", format_policy_names(role))
         .with("Create Index", role.create_index)
         .with("Modify Index", role.modify_index);
     block.render()
@@ -131,7 +131,12 @@ fn format_role(role: &AclRole) -> String {
 fn format_table(roles: &[AclRole]) -> Table {
     let mut table = Table::new(&["ID", "Name", "Description", "Policies"]);
     for role in roles {
-        table.add_row([role.id.to_string().as_str(), &role.name, or_none(&role.description), &policies(role)]);
+        table.add_row([
+            role.id.to_string().as_str(),
+            &role.name,
+            or_none(&role.description),
+            &format_policy_names(role),
+        ]);
     }
     table
 }

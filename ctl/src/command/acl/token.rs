@@ -41,7 +41,7 @@ pub enum Command {
     List(Output),
     /// Show your own token
     #[command(name = "self")]
-    Own(Output),
+    SelfToken(Output),
     /// Change the name, type, policies or roles of a token
     Update {
         /// The token's accessor ID
@@ -148,10 +148,10 @@ impl Command {
             }
             Self::Info { accessor, output } => (RESOURCE.read(&accessor, context).await?, output),
             Self::List(output) => return RESOURCE.list(&output, context, format_table).await,
-            Self::Own(_) if context.client.token.is_empty() => {
+            Self::SelfToken(_) if context.client.token.is_empty() => {
                 return Err(Failure::new("No token present in the environment or set via the -token flag"));
             }
-            Self::Own(output) => {
+            Self::SelfToken(output) => {
                 (requests::call(context, Request::get("/v1/acl/token/self"), "fetching self token").await?, output)
             }
             Self::Update { accessor, edit: EditArgs { fields, output } } => {

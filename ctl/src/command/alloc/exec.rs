@@ -147,9 +147,10 @@ async fn run_session(sender: ExecSender, receiver: ExecReceiver, input: InputOpt
 async fn receive(mut receiver: ExecReceiver, output_closed: mpsc::Sender<()>) -> CommandResult {
     let (mut stdout_open, mut stderr_open) = (true, true);
     while let Some(output) = receiver.next().await.map_err(|error| exec_failure(&error))? {
-        for (chunk, destination, open) in
-            [(output.stdout, Destination::Stdout, &mut stdout_open), (output.stderr, Destination::Stderr, &mut stderr_open)]
-        {
+        for (chunk, destination, open) in [
+            (output.stdout, Destination::Stdout, &mut stdout_open),
+            (output.stderr, Destination::Stderr, &mut stderr_open),
+        ] {
             let Some(chunk) = chunk else { continue };
             stream::write_output(destination, &chunk.data.0)?;
             *open &= !chunk.close;
@@ -176,11 +177,11 @@ enum SendOutcome {
 }
 
 async fn send(mut sender: ExecSender, input: InputOptions, mut output_closed: mpsc::Receiver<()>) -> SendOutcome {
-    let (chunks, mut keyboard_input) = mpsc::channel(INPUT_QUEUE_LEN);
+    let (chunk_sender, mut stdin_chunks) = mpsc::channel(INPUT_QUEUE_LEN);
     if input.forward_stdin {
-        tokio::spawn(read_stdin(chunks));
+        tokio::spawn(read_stdin(chunk_sender));
     } else {
-        drop(chunks);
+        drop(chunk_sender);
     }
     let mut resize_signal = if input.tty { signal(SignalKind::window_change()).ok() } else { None };
     if input.tty && sender.send(&resize_message()).await.is_err() {
@@ -194,9 +195,9 @@ async fn send(mut sender: ExecSender, input: InputOptions, mut output_closed: mp
                 None => std::future::pending().await,
             }
         };
-        let next = tokio::select! {
+        let message = tokio::select! {
             () = resized => resize_message(),
-            chunk = keyboard_input.recv() => match chunk {
+            chunk = stdin_chunks.recv() => match chunk {
                 Some(chunk) => {
                     let (chunk, escaped) = match input.escape {
                         Some(escape) => scanner.scan(escape, chunk),
@@ -214,7 +215,7 @@ async fn send(mut sender: ExecSender, input: InputOptions, mut output_closed: mp
             },
             _ = output_closed.recv() => break,
         };
-        if sender.send(&next).await.is_err() {
+        if sender.send(&message).await.is_err() {
             return SendOutcome::Finished;
         }
     }
@@ -229,11 +230,11 @@ async fn send(mut sender: ExecSender, input: InputOptions, mut output_closed: mp
     std::future::pending().await
 }
 
-async fn read_stdin(chunks: mpsc::Sender<Vec<u8>>) {
+async fn read_stdin(chunk_sender: mpsc::Sender<Vec<u8>>) {
     let mut input = tokio::io::stdin();
     let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = input.read(&mut buffer).await {
-        if chunks.send(buffer[..count].to_vec()).await.is_err() {
+        if chunk_sender.send(buffer[..count].to_vec()).await.is_err() {
             return;
         }
     }

@@ -129,8 +129,8 @@ async fn fs_query<T: serde::de::DeserializeOwned>(
 async fn cat(selected: &SelectedAllocation, path: &str) -> CommandResult {
     let to_failure = |error: ApiError| Failure::new(format!("Error reading file: {}", format_error_chain(&error)));
     let request = Request::get(format!("/v1/client/fs/cat/{}", selected.id)).query("path", path);
-    let mut bytes = selected.client.lines(request).await.map_err(to_failure)?;
-    while let Some(chunk) = bytes.chunk().await.map_err(to_failure)? {
+    let mut body = selected.client.lines(request).await.map_err(to_failure)?;
+    while let Some(chunk) = body.chunk().await.map_err(to_failure)? {
         stream::write_output(Destination::Stdout, &chunk)?;
     }
     Ok(0)

@@ -126,7 +126,7 @@ impl SelectedAllocation {
 
     /// Returns the task names in job order.
     pub async fn task_names(&self) -> Result<Vec<String>, Failure> {
-        Ok(tasks(&self.read().await?))
+        Ok(task_names_from_json(&self.read().await?))
     }
 
     /// Fails if the allocation has no such task.
@@ -191,7 +191,7 @@ pub fn not_running_reason(allocation: &AllocationListStub, task: &str) -> Option
     Some(lines.collect::<Vec<_>>().join("\n"))
 }
 
-fn tasks(allocation: &Value) -> Vec<String> {
+fn task_names_from_json(allocation: &Value) -> Vec<String> {
     let groups = allocation["Job"]["TaskGroups"].as_array().map(Vec::as_slice).unwrap_or_default();
     let group = groups.iter().find(|group| group["Name"] == allocation["TaskGroup"]);
     let tasks = group.and_then(|group| group["Tasks"].as_array()).map(Vec::as_slice).unwrap_or_default();
@@ -273,7 +273,7 @@ mod tests {
             "TaskGroup": "g",
             "Job": { "TaskGroups": [{ "Name": "g", "Tasks": [{ "Name": "init" }, { "Name": "main" }] }] },
         });
-        let names = tasks(&allocation);
+        let names = task_names_from_json(&allocation);
         assert_eq!(names, ["init", "main"]);
         assert_eq!(single_task("0ccb9ee9-dae0", &names[..1]).unwrap(), "init");
         let expected =

@@ -35,11 +35,11 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
     let response = selected.client.call::<AllocStopResponse>(request).await;
     let response = response.map_err(|error| Failure::request("stopping allocation", &error))?.value;
-    let evaluation = response.eval_id.to_string();
+    let eval_id = response.eval_id.to_string();
     if args.detach {
-        println!("{evaluation}");
+        println!("{eval_id}");
         return Ok(0);
     }
     let context = Context { client: selected.client, ..context };
-    monitor::follow_evaluation(&context, &evaluation, id_length).await
+    monitor::follow_evaluation(&context, &eval_id, id_length).await
 }

@@ -85,17 +85,17 @@ pub async fn monitor_evaluation(
     if response.eval_id.is_none() {
         return Ok(0);
     }
-    let evaluation = response.eval_id.to_string();
+    let eval_id = response.eval_id.to_string();
     if detach {
-        println!("Evaluation ID: {evaluation}");
+        println!("Evaluation ID: {eval_id}");
         return Ok(0);
     }
     println!();
-    let result = monitor::watch(context, &evaluation, id_length).await?;
+    let result = monitor::watch(context, &eval_id, id_length).await?;
     // After a deliberate failure with auto-revert, the exit code reflects the rollback.
     match result
         .deployment
-        .and_then(|rollout| rollout.find_rollback)
+        .and_then(|outcome| outcome.rollback_status)
         .filter(|_| response.reverted_job_version.is_some())
     {
         Some(status) => Ok(u8::from(status != DeploymentStatus::Successful)),

@@ -60,9 +60,9 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
     }
     if watch {
         println!("{}: Monitoring deployment {:?}", text::local_time(text::now()), id_length.format(&id));
-        let rollout = monitor::follow_deployment(context, &id, id_length, "    ").await?;
+        let outcome = monitor::follow_deployment(context, &id, id_length, "    ").await?;
         print_ui_link(&found, context).await;
-        return Ok(if rollout.status == DeploymentStatus::Successful { 0 } else { 1 });
+        return Ok(if outcome.status == DeploymentStatus::Successful { 0 } else { 1 });
     }
     println!("{}", deployment::details(&found, id_length, context));
     if verbose {
@@ -78,10 +78,10 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
     Ok(0)
 }
 
-async fn print_ui_link(found: &Deployment, context: &Context) {
-    let job = match &*found.namespace {
-        "" | "default" => format!("/jobs/{}", nomadd_api::encode_path_segment(&found.job_id)),
-        namespace => hint::job_page(&found.job_id, namespace),
+async fn print_ui_link(deployment: &Deployment, context: &Context) {
+    let job_page = match &*deployment.namespace {
+        "" | "default" => format!("/jobs/{}", nomadd_api::encode_path_segment(&deployment.job_id)),
+        namespace => hint::job_page(&deployment.job_id, namespace),
     };
-    hint::print_web_ui_link(context, "all deployments for this job", &format!("{job}/deployments")).await;
+    hint::print_web_ui_link(context, "all deployments for this job", &format!("{job_page}/deployments")).await;
 }

@@ -94,7 +94,7 @@ fn format_event(event: &Value) -> String {
         "CSIPlugin" => "Plugin",
         topic => topic,
     }];
-    let field = |name: &str| object[name].as_str().filter(|text| !text.is_empty());
+    let object_field = |name: &str| object[name].as_str().filter(|text| !text.is_empty());
     let mut details: Vec<String> = Vec::new();
     for (name, label) in [
         ("ServiceName", "service"),
@@ -112,7 +112,7 @@ fn format_event(event: &Value) -> String {
     ] {
         // The name of an allocation or job adds nothing to its key and job ID.
         if (name != "Name" || matches!(event_field("Topic"), "Node" | "HostVolume"))
-            && let Some(text) = field(name)
+            && let Some(text) = object_field(name)
         {
             details.push(format!("{label}={}", crate::text::printable(text)));
         }

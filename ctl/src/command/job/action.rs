@@ -82,21 +82,24 @@ fn find_action<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str
     let is_match = |action: &&JobAction| {
         action.name == name && matches_filter(group, &action.task_group_name) && matches_filter(task, &action.task_name)
     };
-    let list = |actions: &mut dyn Iterator<Item = &JobAction>| -> String {
-        let line = |action: &JobAction| {
+    let format_list = |actions: &mut dyn Iterator<Item = &JobAction>| -> String {
+        let format_line = |action: &JobAction| {
             format!("\n  * {:?} in group {:?}, task {:?}", action.name, &*action.task_group_name, &*action.task_name)
         };
-        actions.map(line).collect()
+        actions.map(format_line).collect()
     };
     match actions.iter().filter(is_match).collect::<Vec<_>>().as_slice() {
         [only] => Ok(only),
         [] if actions.is_empty() => {
             Err(Failure::new(format!("Action {name:?} not found: the job declares no actions")))
         }
-        [] => Err(Failure::new(format!("Action {name:?} not found. The job declares:{}", list(&mut actions.iter())))),
+        [] => Err(Failure::new(format!(
+            "Action {name:?} not found. The job declares:{}",
+            format_list(&mut actions.iter())
+        ))),
         several => Err(Failure::new(format!(
             "Several tasks have this action; choose one with -group and -task:{}",
-            list(&mut several.iter().copied())
+            format_list(&mut several.iter().copied())
         ))),
     }
 }

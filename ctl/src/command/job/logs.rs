@@ -121,7 +121,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             for log in allocations.iter().rev().flat_map(|allocation| select_logs(allocation, &args, &context)) {
                 if opened_logs.insert((log.allocation, log.task.clone(), log.kind)) {
                     let reader = LogReader::new(context.client.clone(), log, tail_lines, true);
-                    log_streams.streams.spawn(copy_lines(reader, log_streams.printer.clone()));
+                    log_streams.streams.spawn(copy_lines(reader, log_streams.line_sender.clone()));
                 }
             }
         });
@@ -132,9 +132,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let mut allocations = requests::fetch_allocations(&resolved, &context, false).await?;
     allocations.reverse();
-    let (mut count, mut interrupted) = (0, 0);
+    let (mut log_count, mut interrupted_count) = (0, 0);
     for log in allocations.iter().flat_map(|allocation| select_logs(allocation, &args, &context)) {
-        count += 1;
+        log_count += 1;
         let mut reader = LogReader::new(context.client.clone(), log, tail_lines, false);
         loop {
             match reader.next().await {
@@ -142,17 +142,17 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
                 Ok(None) => break,
                 Err(reason) => {
                     eprintln!("{reason}");
-                    interrupted += 1;
+                    interrupted_count += 1;
                     break;
                 }
             }
         }
     }
-    if count == 0 {
+    if log_count == 0 {
         return Err(Failure::new(format!("No allocation of job {:?} has logs yet; -f waits for them", resolved.id)));
     }
-    if interrupted > 0 {
-        return Err(Failure::new(format!("{interrupted} of {count} logs could not be read completely")));
+    if interrupted_count > 0 {
+        return Err(Failure::new(format!("{interrupted_count} of {log_count} logs could not be read completely")));
     }
     Ok(0)
 }
@@ -166,7 +166,7 @@ trait LineSource: Send {
 /// The tasks that copy logs, and the channel they print to.
 struct LogStreams {
     streams: JoinSet<()>,
-    printer: mpsc::Sender<String>,
+    line_sender: mpsc::Sender<String>,
 }
 
 /// Prints logs until the job is dead and all its allocations are terminal. `open_streams` starts the streams that are
@@ -177,8 +177,8 @@ async fn follow(
     idle_timeout: Duration,
     mut open_streams: impl FnMut(&[AllocationListStub], &mut LogStreams),
 ) -> Result<bool, Failure> {
-    let (printer, mut line_queue) = mpsc::channel::<String>(LINE_QUEUE_LEN);
-    let mut log_streams = LogStreams { streams: JoinSet::new(), printer };
+    let (line_sender, mut line_queue) = mpsc::channel::<String>(LINE_QUEUE_LEN);
+    let mut log_streams = LogStreams { streams: JoinSet::new(), line_sender };
     let mut index = 0;
     loop {
         let query = watch_allocations(resolved, context, index);
@@ -201,7 +201,7 @@ async fn follow(
                 return Err(Failure::new(format!("No allocation of job {:?} has logs", resolved.id)));
             }
             // Each stream drops its sender at its end, so the channel closes when all are done.
-            drop(log_streams.printer);
+            drop(log_streams.line_sender);
             loop {
                 match tokio::time::timeout(idle_timeout, line_queue.recv()).await {
                     Ok(Some(line)) => println!("{line}"),
@@ -241,20 +241,20 @@ async fn watch_allocations(
 
 /// Sends lines to be printed until the source ends. Agents can restart while tasks keep running, so errors are retried
 /// with backoff, and each distinct error is printed once.
-async fn copy_lines(mut source: impl LineSource, printer: mpsc::Sender<String>) {
+async fn copy_lines(mut source: impl LineSource, line_sender: mpsc::Sender<String>) {
     let (mut backoff, mut last_error) = (REOPEN_BACKOFF, String::new());
     loop {
         match source.next().await {
             Ok(None) => return,
             Ok(Some(line)) => {
                 (backoff, last_error) = (REOPEN_BACKOFF, String::new());
-                if printer.send(line).await.is_err() {
+                if line_sender.send(line).await.is_err() {
                     return;
                 }
             }
             Err(reason) => {
                 // Errors go to standard error, so that piped output contains only log lines.
-                if printer.is_closed() {
+                if line_sender.is_closed() {
                     return;
                 }
                 if reason != last_error {

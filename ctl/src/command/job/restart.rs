@@ -265,7 +265,7 @@ async fn wait_until_restarted(
 /// Whether the previously running tasks, or the named ones among them, have started again. Returns `None` while that is
 /// undecided.
 fn has_restarted(
-    before_restart: &AllocationListStub,
+    previous_state: &AllocationListStub,
     current: &AllocationListStub,
     task_names: &[String],
 ) -> Option<bool> {
@@ -276,7 +276,7 @@ fn has_restarted(
         ClientStatus::Pending | ClientStatus::Running => {}
     }
     let previously_running =
-        before_restart.task_states.iter().filter(|(_, previous)| previous.state == TaskStatus::Running);
+        previous_state.task_states.iter().filter(|(_, previous)| previous.state == TaskStatus::Running);
     let selected =
         previously_running.filter(|(task, _)| task_names.is_empty() || task_names.iter().any(|name| **name == ***task));
     let attempts = selected.filter_map(|(task, previous)| {

@@ -91,7 +91,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let result = monitor::watch(&context, &response.eval_id.to_string(), id_length).await?;
     match (args.wait, result.deployment) {
         (false, _) => Ok(result.exit_code()),
-        (true, Some(rollout)) if rollout.status != DeploymentStatus::Successful => Ok(1),
+        (true, Some(deployment)) if deployment.status != DeploymentStatus::Successful => Ok(1),
         (true, Some(_)) => Ok(0),
         (true, None) if result.unplaced => Ok(2),
         (true, None) => wait::wait_for_outcome(&context, &file.id(), response.eval_create_index).await,

@@ -63,8 +63,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         let count = event.count.map(|count| count.to_string()).unwrap_or_default();
         let mut row = vec![group.clone(), count, event.previous_count.to_string()];
         if args.verbose {
-            let evaluation = event.eval_id.map(|id| IdLength::Full.format(id)).unwrap_or_default();
-            row.extend([event.error.to_string(), event.message.clone(), evaluation]);
+            let eval_id = event.eval_id.map(|id| IdLength::Full.format(id)).unwrap_or_default();
+            row.extend([event.error.to_string(), event.message.clone(), eval_id]);
         }
         row.push(text::local_time(Time(event.time)));
         table.add_row(row);

@@ -35,9 +35,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let mut response: Value =
         requests::call(&context, Request::get(resolved.path("/versions")), "retrieving job versions").await?;
     let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
-    let running = versions.into_iter().find(|version| version["Stop"] != true);
+    let last_not_stopped = versions.into_iter().find(|version| version["Stop"] != true);
     // If no such version is retained, the stopped version is used.
-    let mut job_to_start = match running {
+    let mut job_to_start = match last_not_stopped {
         Some(version) => version,
         None => requests::call(&context, Request::get(resolved.path("")), "querying job").await?,
     };

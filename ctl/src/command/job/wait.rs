@@ -48,7 +48,7 @@ pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) 
     monitor::print_heading(context, &format!("Waiting for job {id:?}"));
     let path = format!("/v1/job/{}", nomadd_api::encode_path_segment(id));
     let allocations_path = format!("{path}/allocations");
-    let (mut has_run, mut is_scheduled) = (false, false);
+    let (mut has_run, mut has_reread_allocations) = (false, false);
     loop {
         let request = Request::get(&allocations_path);
         let to_failure = |error: &ApiError| Failure::request("reading allocations", error);
@@ -66,7 +66,7 @@ pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) 
             let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, to_failure).await?;
             known_outcome = dependency_outcome(&evaluations.value.unwrap_or_default(), register_index, &job.value);
             // Read the allocations again: an evaluation that completed since the last read may have placed more.
-            if known_outcome == Some(JobOutcome::Succeeded) && !std::mem::replace(&mut is_scheduled, true) {
+            if known_outcome == Some(JobOutcome::Succeeded) && !std::mem::replace(&mut has_reread_allocations, true) {
                 continue;
             }
             if known_outcome.is_none() {
@@ -230,7 +230,8 @@ mod tests {
         let done = allocation(ClientStatus::Complete, "All tasks have completed");
         let overrun = allocation(ClientStatus::Complete, "allocation exceeded max_run_duration");
         let failed = allocation(ClientStatus::Failed, "Failed tasks");
-        let exit_code_for = |found: &[AllocationListStub]| job_outcome(&job, found, 0).map(JobOutcome::exit_code);
+        let exit_code_for =
+            |allocations: &[AllocationListStub]| job_outcome(&job, allocations, 0).map(JobOutcome::exit_code);
         assert_eq!(exit_code_for(&[done.clone(), overrun.clone()]), Some(124));
         assert_eq!(exit_code_for(&[failed, overrun, done]), Some(1));
     }

@@ -73,10 +73,10 @@ pub async fn import(args: Import, context: &Context) -> CommandResult {
     };
     let writes = parse(&json, &args.prefix)
         .map_err(|error| Failure::new(format!("Error parsing {name}: {error}. Nothing was imported")))?;
-    for (imported, write) in writes.iter().enumerate() {
+    for (imported_count, write) in writes.iter().enumerate() {
         super::write::apply(write, context).await.map_err(|failure| {
             Failure::new(format!(
-                "{}\n{imported} of {} keys were imported; the import can be repeated",
+                "{}\n{imported_count} of {} keys were imported; the import can be repeated",
                 failure.message,
                 writes.len()
             ))

@@ -31,7 +31,7 @@ pub struct Redirect {
 }
 
 /// The decoded query of a URL.
-pub fn parameters(url: &str) -> BTreeMap<String, String> {
+pub fn query_parameters(url: &str) -> BTreeMap<String, String> {
     let decode =
         |text: &str| percent_encoding::percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
     let query = url.split_once('?').map_or("", |(_, query)| query);
@@ -110,7 +110,7 @@ async fn receive(mut stream: TcpStream, state: &str) -> Option<Redirect> {
     let request = lines.next_line().await.ok()??;
     while !lines.next_line().await.ok()??.is_empty() {}
     let target = request.strip_prefix("GET ")?.split(' ').next()?;
-    let parameters = parameters(target);
+    let parameters = query_parameters(target);
     if target.split('?').next() == Some(PATH) && parameters.get("state").is_some_and(|received| received == state) {
         return Some(Redirect { parameters, stream });
     }

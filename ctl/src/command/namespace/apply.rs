@@ -55,10 +55,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 
 /// Reads the named namespace, or creates an empty one, and applies the flags.
 async fn from_name_and_flags(name: &str, args: &Args, context: &Context) -> Result<Namespace, Failure> {
-    let result = context
+    let pending_response = context
         .client
         .call::<Namespace>(Request::get(format!("/v1/namespace/{}", nomadd_api::encode_path_segment(name))));
-    let mut namespace = match result.await {
+    let mut namespace = match pending_response.await {
         Ok(response) => response.value,
         Err(error) if error.is_not_found() => Namespace { name: name.to_owned(), ..Namespace::default() },
         Err(error) => return Err(Failure::request("looking up namespace", &error)),

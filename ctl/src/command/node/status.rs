@@ -153,7 +153,8 @@ async fn count_running(
 ) -> Result<BTreeMap<nomadd_model::NodeId, usize>, Failure> {
     let mut counts = BTreeMap::new();
     for node in nodes {
-        let count = allocations(client, &node.id.to_string()).await?.iter().filter(|stub| is_running(stub)).count();
+        let count =
+            fetch_allocations(client, &node.id.to_string()).await?.iter().filter(|stub| is_running(stub)).count();
         counts.insert(node.id, count);
     }
     Ok(counts)
@@ -174,7 +175,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
         return Ok(0);
     }
     let node: Node = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
-    let allocations = allocations(&context.client, &id).await?;
+    let allocations = fetch_allocations(&context.client, &id).await?;
     let mut view = NodeView { node, allocations, ..NodeView::default() };
     if !view.node.csi_node_plugins.is_empty() {
         match find::with_namespace(context, "*").client.csi_volumes("", &id).await {
@@ -202,7 +203,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
     Ok(0)
 }
 
-async fn allocations(client: &Client, id: &str) -> Result<Vec<AllocationListStub>, Failure> {
+async fn fetch_allocations(client: &Client, id: &str) -> Result<Vec<AllocationListStub>, Failure> {
     let response = client.call::<Option<Vec<AllocationListStub>>>(
         Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*"),
     );

@@ -102,8 +102,7 @@ fn split_url(text: &str) -> (Option<&str>, String) {
     if text.starts_with('/') {
         return (None, text.to_owned());
     }
-    let scheme_len =
-        ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme)).map_or(0, str::len);
+    let scheme_len = ["http://", "https://"].into_iter().find(|scheme| text.starts_with(scheme)).map_or(0, str::len);
     let end = text[scheme_len..].find(['/', '?']).map_or(text.len(), |index| scheme_len + index);
     let (agent, path) = text.split_at(end);
     if scheme_len == 0 && !agent.contains([':', '.']) {
@@ -180,9 +179,9 @@ fn curl_command(
     if !context.client.token.is_empty() {
         curl_args.extend(["-H".to_owned(), "\"X-Nomad-Token: ${NOMAD_TOKEN}\"".to_owned()]);
     }
-    if let Some(user) = &context.client.basic {
+    if let Some(basic_auth) = &context.client.basic {
         let is_from_env =
-            std::env::var("NOMAD_HTTP_AUTH").is_ok_and(|text| BasicAuth::from_credentials(&text) == *user);
+            std::env::var("NOMAD_HTTP_AUTH").is_ok_and(|text| BasicAuth::from_credentials(&text) == *basic_auth);
         let credentials = if is_from_env { "\"${NOMAD_HTTP_AUTH}\"" } else { "USER:PASSWORD" };
         curl_args.extend(["-u".to_owned(), credentials.to_owned()]);
     }
@@ -214,7 +213,8 @@ fn curl_command(
 
 /// Capitalises each word of a header name.
 fn canonical_header_name(name: &str) -> String {
-    let capitalize = |word: &str| { let mut letters = word.chars();
+    let capitalize = |word: &str| {
+        let mut letters = word.chars();
         letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
     };
     name.split('-').map(capitalize).collect::<Vec<_>>().join("-")

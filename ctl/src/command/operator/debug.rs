@@ -124,7 +124,7 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
         println!("Interrupted: the archive contains the data captured so far");
     }
     let flags = flags_json(&args, &capture.namespace, &context);
-    let (directory, failed_requests, files) = capture.finish(json!({
+    let (directory, failed_requests, file_count) = capture.finish(json!({
         "Version": VERSION,
         "Agent": { "Version": agent_info["config"]["Version"]["Version"], "Nomadd": agent_info["config"]["Version"]["Nomadd"], "Name": agent_info["member"]["Name"] },
         "CreatedAt": text::utc_time(text::now()),
@@ -143,7 +143,7 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
     if failed_requests > 0 {
         println!(
             "{failed_requests} of {} requests failed: index.json lists them with their errors",
-            failed_requests + files
+            failed_requests + file_count
         );
     }
     let output_kind = if args.output.is_some() { "directory" } else { "archive" };

@@ -52,10 +52,10 @@ impl Gossip {
         let key = arguments::exactly_one(&key.key, "<key>", &format!("operator gossip keyring {operation}"))?;
         println!("{progress_message}");
         let request = Request::put(format!("/v1/agent/keyring/{operation}")).json(&json!({ "Key": key }));
-        let response = context
+        let pending_response = context
             .client
             .bytes(request.map_err(|error| Failure::new(format!("error: {}", format_error_chain(&error))))?);
-        response.await.map_err(|error| Failure::new(format!("error: {}", format_error_chain(&error))))?;
+        pending_response.await.map_err(|error| Failure::new(format!("error: {}", format_error_chain(&error))))?;
         Ok(0)
     }
 }

@@ -13,7 +13,7 @@ use crate::output::Output;
 use crate::table::Table;
 
 /// The number of services whose instances are fetched concurrently.
-const CONCURRENCY: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// Arguments of `service list`.
 #[derive(Debug, clap::Args)]
@@ -39,7 +39,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
         let client = find::with_namespace(context, namespace).client;
         client.service(name, args.provider, &ListOptions::default()).await.map(|response| response.value)
     });
-    let services: Vec<_> = queries.buffered(CONCURRENCY).try_collect().await.map_err(to_failure)?;
+    let services: Vec<_> = queries.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await.map_err(to_failure)?;
     let table = format_table(&services, context.namespace() == "*");
     println!("{}", if table.is_empty() { "No service registrations found".to_owned() } else { table.render() });
     Ok(0)

@@ -98,7 +98,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             return Ok(0);
         }
         last_printed = Some(result);
-        if source.changed().await.is_err() {
+        if source.wait_for_change().await.is_err() {
             // The next render reports the error if it persists.
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -48,7 +48,7 @@ impl<'a> ApiDataSource<'a> {
     }
 
     /// Blocks until the result of a query may have changed. There must be at least one query.
-    pub async fn changed(&self) -> Result<(), ApiError> {
+    pub async fn wait_for_change(&self) -> Result<(), ApiError> {
         let blocking = self.queries.iter().map(|request| Box::pin(self.client.send(request.clone())));
         match select_all(blocking).await.0 {
             Err(error) if !error.is_not_found() => Err(error),
@@ -60,22 +60,23 @@ impl<'a> ApiDataSource<'a> {
         let mut value = DataValue::default();
         match key {
             DataKey::ConsulService { name } => {
-                value.instances = self.instances("consul", ALL_NAMESPACES, name).await?;
+                value.instances = self.fetch_instances("consul", ALL_NAMESPACES, name).await?;
                 let node_ids: BTreeSet<_> = value.instances.iter().map(|instance| instance.node_id).collect();
-                value.nodes = self.nodes(|node| node_ids.contains(&node.id)).await?;
+                value.nodes = self.fetch_nodes(|node| node_ids.contains(&node.id)).await?;
             }
-            DataKey::ConsulServices => value.services = self.services("consul", ALL_NAMESPACES).await?,
+            DataKey::ConsulServices => value.services = self.fetch_services("consul", ALL_NAMESPACES).await?,
             DataKey::ConsulCatalog => {
-                (value.instances, value.nodes) = (self.catalog().await?, self.nodes(|_| true).await?)
+                (value.instances, value.nodes) = (self.fetch_catalog().await?, self.fetch_nodes(|_| true).await?)
             }
             DataKey::NomadService { namespace, name } => {
-                value.instances = self.instances("nomad", namespace, name).await?
+                value.instances = self.fetch_instances("nomad", namespace, name).await?
             }
-            DataKey::NomadServices { namespace } => value.services = self.services("nomad", namespace).await?,
-            DataKey::Nodes => value.nodes = self.nodes(|_| true).await?,
+            DataKey::NomadServices { namespace } => value.services = self.fetch_services("nomad", namespace).await?,
+            DataKey::Nodes => value.nodes = self.fetch_nodes(|_| true).await?,
             DataKey::Node { name } => {
-                value.nodes = self.nodes(|node| node.name == *name || node.id.to_string() == name.as_str()).await?;
-                value.instances = self.catalog().await?;
+                value.nodes =
+                    self.fetch_nodes(|node| node.name == *name || node.id.to_string() == name.as_str()).await?;
+                value.instances = self.fetch_catalog().await?;
                 value.instances.retain(|instance| value.nodes.first().is_some_and(|node| node.id == instance.node_id));
             }
             DataKey::Variable { namespace, path } => {
@@ -121,7 +122,7 @@ impl<'a> ApiDataSource<'a> {
         Ok(response.value.unwrap_or_default())
     }
 
-    async fn instances(
+    async fn fetch_instances(
         &mut self,
         provider: &str,
         namespace: &str,
@@ -133,7 +134,11 @@ impl<'a> ApiDataSource<'a> {
     }
 
     /// The names of services, each with the tags of all namespaces.
-    async fn services(&mut self, provider: &str, namespace: &str) -> Result<Vec<ServiceRegistrationStub>, ApiError> {
+    async fn fetch_services(
+        &mut self,
+        provider: &str,
+        namespace: &str,
+    ) -> Result<Vec<ServiceRegistrationStub>, ApiError> {
         let request = Request::get("/v1/services").query("provider", provider).query("namespace", namespace);
         let mut tags: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for service in
@@ -147,25 +152,25 @@ impl<'a> ApiDataSource<'a> {
             .collect())
     }
 
-    async fn catalog(&mut self) -> Result<Vec<Arc<ServiceInstance>>, ApiError> {
+    async fn fetch_catalog(&mut self) -> Result<Vec<Arc<ServiceInstance>>, ApiError> {
         let mut instances = Vec::new();
-        for service in self.services("consul", ALL_NAMESPACES).await? {
-            instances.extend(self.instances("consul", ALL_NAMESPACES, &service.service_name).await?);
+        for service in self.fetch_services("consul", ALL_NAMESPACES).await? {
+            instances.extend(self.fetch_instances("consul", ALL_NAMESPACES, &service.service_name).await?);
         }
         Ok(instances)
     }
 
-    async fn nodes(&mut self, predicate: impl Fn(&NodeListStub) -> bool) -> Result<Vec<CatalogNode>, ApiError> {
+    async fn fetch_nodes(&mut self, predicate: impl Fn(&NodeListStub) -> bool) -> Result<Vec<CatalogNode>, ApiError> {
         if self.nodes.is_none() {
             self.nodes = Some(self.list(Request::get("/v1/nodes")).await?);
         }
         let requests: Vec<_> =
-            self.nodes.iter().flatten().filter(|node| predicate(node)).map(|node| self.node(node)).collect();
+            self.nodes.iter().flatten().filter(|node| predicate(node)).map(|node| self.fetch_node(node)).collect();
         stream::iter(requests).buffered(MAX_PARALLEL_REQUESTS).try_collect().await
     }
 
     /// Fetches the full node, because the list entries lack the metadata.
-    async fn node(&self, stub: &NodeListStub) -> Result<CatalogNode, ApiError> {
+    async fn fetch_node(&self, stub: &NodeListStub) -> Result<CatalogNode, ApiError> {
         let node = self.client.call::<Node>(Request::get(format!("/v1/node/{}", stub.id))).await?.value;
         Ok(CatalogNode {
             id: stub.id,

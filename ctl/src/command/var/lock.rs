@@ -68,7 +68,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     let ([path, "--", command @ ..] | [path, command @ ..]) = positionals.as_slice() else { return Err(usage_error()) };
     let [program, arguments @ ..] = command else { return Err(usage_error()) };
     let path = super::checked_path(path, context)?;
-    let mut child = if args.shell {
+    let mut process = if args.shell {
         let mut shell =
             Command::new(std::env::var_os("SHELL").filter(|name| !name.is_empty()).unwrap_or("/bin/sh".into()));
         shell.arg("-c").arg(command.join(" "));
@@ -85,7 +85,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     if args.verbose {
         eprintln!("Acquired the lock on {path:?}");
     }
-    let outcome = supervise(&mut child, &lease, args.ttl).await;
+    let outcome = supervise(&mut process, &lease, args.ttl).await;
     match timeout(RELEASE_TIMEOUT, context.client.release_lock(path, &lease.id)).await {
         Ok(Ok(WriteOutcome::Applied(()))) if args.verbose => eprintln!("Released the lock on {path:?}"),
         Ok(Ok(_)) => {}

@@ -42,7 +42,7 @@ pub fn parse(name: &str, text: &str) -> Result<Spec, Failure> {
     Ok(spec)
 }
 
-fn text_or_default(fields: &mut Fields, key: &'static str) -> Result<String, Failure> {
+fn string_or_default(fields: &mut Fields, key: &'static str) -> Result<String, Failure> {
     Ok(fields.take_string(key)?.unwrap_or_default())
 }
 
@@ -81,13 +81,13 @@ fn parse_csi_volume(fields: &mut Fields) -> Result<CSIVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| CSIVolumeCapability { access_mode, attachment_mode };
     let duration = |text: &str| nomadd_model::Duration::parse(text).ok().filter(|span| span.0 >= 0);
     Ok(CSIVolume {
-        id: text_or_default(fields, "id")?,
-        name: text_or_default(fields, "name")?,
-        namespace: text_or_default(fields, "namespace")?,
-        plugin_id: text_or_default(fields, "plugin_id")?,
-        external_id: text_or_default(fields, "external_id")?,
-        snapshot_id: text_or_default(fields, "snapshot_id")?,
-        clone_id: text_or_default(fields, "clone_id")?,
+        id: string_or_default(fields, "id")?,
+        name: string_or_default(fields, "name")?,
+        namespace: string_or_default(fields, "namespace")?,
+        plugin_id: string_or_default(fields, "plugin_id")?,
+        external_id: string_or_default(fields, "external_id")?,
+        snapshot_id: string_or_default(fields, "snapshot_id")?,
+        clone_id: string_or_default(fields, "clone_id")?,
         requested_capacity_min: capacity_field(fields, "capacity_min")?,
         requested_capacity_max: capacity_field(fields, "capacity_max")?,
         requested_capabilities: parse_capabilities(fields, CSI_ACCESS_MODES)?.into_iter().map(capability).collect(),
@@ -105,7 +105,7 @@ fn parse_csi_volume(fields: &mut Fields) -> Result<CSIVolume, Failure> {
 
 fn parse_mount_options(mut fields: Fields) -> Result<CSIMountOptions, Failure> {
     let options = CSIMountOptions {
-        fs_type: text_or_default(&mut fields, "fs_type")?,
+        fs_type: string_or_default(&mut fields, "fs_type")?,
         mount_flags: fields.take_strings("mount_flags")?,
     };
     fields.finish()?;
@@ -134,13 +134,13 @@ fn parse_topologies(fields: &mut Fields, key: &'static str) -> Result<Vec<CSITop
 fn parse_host_volume(fields: &mut Fields) -> Result<HostVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| HostVolumeCapability { access_mode, attachment_mode };
     Ok(HostVolume {
-        id: text_or_default(fields, "id")?,
-        name: text_or_default(fields, "name")?,
-        namespace: text_or_default(fields, "namespace")?,
-        plugin_id: text_or_default(fields, "plugin_id")?,
-        node_id: text_or_default(fields, "node_id")?,
-        node_pool: text_or_default(fields, "node_pool")?,
-        host_path: text_or_default(fields, "host_path")?,
+        id: string_or_default(fields, "id")?,
+        name: string_or_default(fields, "name")?,
+        namespace: string_or_default(fields, "namespace")?,
+        plugin_id: string_or_default(fields, "plugin_id")?,
+        node_id: string_or_default(fields, "node_id")?,
+        node_pool: string_or_default(fields, "node_pool")?,
+        host_path: string_or_default(fields, "host_path")?,
         capacity_bytes: capacity_field(fields, "capacity")?,
         requested_capacity_min_bytes: capacity_field(fields, "capacity_min")?,
         requested_capacity_max_bytes: capacity_field(fields, "capacity_max")?,
@@ -153,7 +153,7 @@ fn parse_host_volume(fields: &mut Fields) -> Result<HostVolume, Failure> {
 
 fn parse_constraint(mut fields: Fields) -> Result<Constraint, Failure> {
     let mut constraint = Constraint {
-        l_target: text_or_default(&mut fields, "attribute")?,
+        l_target: string_or_default(&mut fields, "attribute")?,
         r_target: fields.take_scalar("value")?.unwrap_or_default(),
         operand: fields.take_string("operator")?.unwrap_or_else(|| "=".to_owned()),
     };

@@ -76,8 +76,8 @@ pub(super) fn group_warnings(group: &TaskGroup) -> Vec<String> {
             ));
         }
     }
-    for group_service in group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)) {
-        check_service(&mut warnings, group_service);
+    for service in group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)) {
+        check_service(&mut warnings, service);
     }
     warnings.0
 }

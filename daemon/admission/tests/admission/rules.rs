@@ -18,9 +18,9 @@ fn job_with(change: impl FnOnce(&mut Value)) -> Value {
 
 #[test]
 fn rejects_unknown_namespace_pool_or_region_and_disabled_drivers() {
-    let scope = job_with(|job| (job["Namespace"], job["NodePool"]) = (json!("nope"), json!("far")));
+    let unknown_scope = job_with(|job| (job["Namespace"], job["NodePool"]) = (json!("nope"), json!("far")));
     assert_eq!(
-        admission_error(&scope),
+        admission_error(&unknown_scope),
         "2 errors occurred:\n\t* job \"x\" is in nonexistent namespace \"nope\"\n\t* job \"x\" is in nonexistent node pool \"far\"\n\n"
     );
     // The driver for containers has three names.

@@ -378,9 +378,9 @@ async fn consume_body(
             next_chunk = read_chunk(&mut body, STALL_TIMEOUT).await;
         }
     };
-    let written = pool.run(move || consume(ChunkReader { chunks, rest: Bytes::new() }));
-    let (written, ()) = tokio::join!(written, forward_chunks);
-    Ok(written.map_err(|_| MigrationError::Stopping)??)
+    let consumed = pool.run(move || consume(ChunkReader { chunks, rest: Bytes::new() }));
+    let (consumed, ()) = tokio::join!(consumed, forward_chunks);
+    Ok(consumed.map_err(|_| MigrationError::Stopping)??)
 }
 
 /// A blocking reader of a response body.
@@ -497,9 +497,9 @@ mod tests {
         };
         let (result, ()) = tokio::join!(send, respond);
         let pool = Pool::with_threads(1);
-        let consumed = consume_body(result.unwrap().into_body(), &pool, |mut files| {
+        let consumed = consume_body(result.unwrap().into_body(), &pool, |mut reader| {
             let mut text = String::new();
-            files.read_to_string(&mut text).map_err(ArchiveError::Stream)?;
+            reader.read_to_string(&mut text).map_err(ArchiveError::Stream)?;
             assert_eq!(text, "kept");
             Ok(())
         });

@@ -189,8 +189,8 @@ async fn attach(
         let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
         // Both protocols are mapped.
         let probe = move || port_conflict(&probed_resources, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
-        if let Ok(Some(port_conflict)) = pool.run(probe).await {
-            return Err(port_conflict);
+        if let Ok(Some(conflict)) = pool.run(probe).await {
+            return Err(conflict);
         }
     }
     remove_leftover_mappings(context, &request.ports).await?;
@@ -308,9 +308,9 @@ fn container_ports(
     {
         return None;
     }
-    let map = port_map(config);
+    let mapped_ports = port_map(config);
     let container_side =
-        |label: &str, to: i64, value: i64| map.get(label).copied().unwrap_or(if to > 0 { to } else { value });
+        |label: &str, to: i64, value: i64| mapped_ports.get(label).copied().unwrap_or(if to > 0 { to } else { value });
     let mut allocated: Vec<(String, i64, i64)> = Vec::new();
     let task_networks = resources.tasks.get(&task.name).into_iter().flat_map(|task_resources| &task_resources.networks);
     for network in task_networks {
@@ -320,7 +320,7 @@ fn container_ports(
     }
     let listed_labels: Vec<&str> = config["ports"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for port in &resources.shared.ports {
-        if listed_labels.contains(&port.label.as_str()) || map.contains_key(port.label.as_str()) {
+        if listed_labels.contains(&port.label.as_str()) || mapped_ports.contains_key(port.label.as_str()) {
             allocated.push((port.host_ip.to_string(), port.value, container_side(&port.label, port.to, port.value)));
         }
     }

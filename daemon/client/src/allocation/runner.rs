@@ -391,9 +391,9 @@ impl AllocRunner {
     /// Handles a new assignment: a stop or an in-place update.
     fn handle_assignment(&mut self, update_kind: UpdateKind) {
         let previous = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
-        let version =
+        let version_of =
             |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
-        let version_changed = version(&previous) != version(&self.assigned);
+        let version_changed = version_of(&previous) != version_of(&self.assigned);
         if version_changed || is_canary(&previous) != is_canary(&self.assigned) {
             self.hooks.schedule_update();
             self.task_runners.values().for_each(TaskControl::update);
@@ -565,7 +565,7 @@ mod tests {
 
     #[test]
     fn run_future_stays_small() {
-        let future_size = future_size(AllocRunner::run);
-        assert!(future_size < 8 << 10, "{future_size} bytes");
+        let size = future_size(AllocRunner::run);
+        assert!(size < 8 << 10, "{size} bytes");
     }
 }

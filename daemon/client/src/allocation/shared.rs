@@ -311,10 +311,10 @@ impl AllocView {
         now: Time,
     ) -> bool {
         let is_recent = self.terminated_at.is_some_and(|terminated_at| now.since(terminated_at) < max_age);
-        is_recent && self.group().is_some_and(|(_, group)| is_retained(&group.ephemeral_disk))
+        is_recent && self.job_and_group().is_some_and(|(_, group)| is_retained(&group.ephemeral_disk))
     }
     /// The allocation's job and task group.
-    pub fn group(&self) -> Option<(&Job, &TaskGroup)> {
+    pub fn job_and_group(&self) -> Option<(&Job, &TaskGroup)> {
         job_and_group(&self.assigned)
     }
     /// Whether a task has yet to start or restart. After a boot the task states are still those from before it.
@@ -345,7 +345,7 @@ impl AllocView {
     }
     /// Whether the allocation runs a CSI plugin and is not stopping.
     pub fn is_active_plugin(&self) -> bool {
-        let mut tasks = self.group().into_iter().flat_map(|(_, group)| &group.tasks);
+        let mut tasks = self.job_and_group().into_iter().flat_map(|(_, group)| &group.tasks);
         !self.assigned.allocation.desired_status.is_terminal() && tasks.any(|task| task.csi_plugin_config.is_some())
     }
     /// A task of its group.
@@ -393,9 +393,9 @@ mod tests {
     #[test]
     fn a_failed_image_pull_does_not_block_image_collection() {
         let shared = shared(AssignedAllocation::default());
-        for (verb, is_unstarted) in [("pull", false), ("load", false), ("use", true)] {
+        for (operation, is_unstarted) in [("pull", false), ("load", false), ("use", true)] {
             let error = PrepareError::Image {
-                operation: verb,
+                operation,
                 image: "redis".into(),
                 reason: "no space left on device".into(),
                 recoverable: true,
@@ -404,7 +404,7 @@ mod tests {
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with_detail(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
             shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
-            assert_eq!(shared.lock().has_unstarted_task(), is_unstarted, "{verb}");
+            assert_eq!(shared.lock().has_unstarted_task(), is_unstarted, "{operation}");
         }
     }
 
@@ -415,12 +415,12 @@ mod tests {
             AssignedAllocation { allocation: Allocation { task_states, ..Allocation::default() }, job: None }
         };
         let shared = shared(assignment());
-        let tasks = || shared.lock().assigned.allocation.task_states.len();
+        let task_state_count = || shared.lock().assigned.allocation.task_states.len();
         shared.set_assignment(assignment(), UpdateKind::Change);
-        assert_eq!(tasks(), 1);
+        assert_eq!(task_state_count(), 1);
         shared.mark_terminal(Time(1));
-        assert_eq!(tasks(), 0);
+        assert_eq!(task_state_count(), 0);
         shared.set_assignment(assignment(), UpdateKind::Resync);
-        assert_eq!(tasks(), 0);
+        assert_eq!(task_state_count(), 0);
     }
 }

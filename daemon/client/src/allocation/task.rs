@@ -214,8 +214,8 @@ fn sanitize_event(event: TaskEvent) -> TaskEvent {
     if event.details().all(|(_, text)| text.len() <= MAX_DETAIL_BYTES && without_errno(text).len() == text.len()) {
         return event;
     }
-    let empty = TaskEvent::new(event.kind, event.time);
-    event.details().fold(empty, |result, (key, text)| {
+    let without_details = TaskEvent::new(event.kind, event.time);
+    event.details().fold(without_details, |result, (key, text)| {
         let text = without_errno(text);
         match text.len() <= MAX_DETAIL_BYTES {
             true => result.with_detail(key, text),

@@ -102,12 +102,12 @@ fn build(
     let (job, group) = job_and_group(assigned)?;
     let [alloc_dir, task_dir, secrets_dir] = paths;
     let inherits_host_env = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
-    let host = context.host_environment.iter().filter(|(name, _)| {
+    let host_env = context.host_environment.iter().filter(|(name, _)| {
         inherits_host_env == Some(Support::Supported)
             && nomadd_driver::identity::is_inherited(name, &task.driver, &task.user)
     });
-    let host = host.map(|(name, value)| (name.clone(), value.clone())).collect();
-    let status = network::current_attachment(context, assigned).as_deref().and_then(network::to_network_status);
+    let host_env = host_env.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let network_status = network::current_attachment(context, assigned).as_deref().and_then(network::to_network_status);
     Some(Environment::build(&EnvironmentInputs {
         node: &context.node(),
         region: &context.config.region,
@@ -120,8 +120,8 @@ fn build(
         task_dir,
         secrets_dir,
         parent_cgroup: &context.config.cgroup_parent,
-        network: status.as_ref(),
-        host: &host,
+        network: network_status.as_ref(),
+        host: &host_env,
         credentials,
     }))
 }

@@ -36,7 +36,7 @@ pub struct DesiredState {
     /// The task is dead.
     pub dead: bool,
     updates: u64,
-    exit: bool,
+    exit_runner: bool,
 }
 
 /// The allocation runner's handle to a task runner.
@@ -89,7 +89,7 @@ impl TaskControl {
 
     /// Stops the runner, and waits for its `stop` hooks.
     pub async fn shut_down(self) {
-        self.modify_desired(|desired| desired.exit = true);
+        self.modify_desired(|desired| desired.exit_runner = true);
         drop(self.runner.await);
     }
 }
@@ -121,9 +121,9 @@ impl TaskRunner {
             }
             let (starts, has_hooks) = (self.handled_starts, !self.hooks.is_empty());
             let needs_action =
-                |desired: &DesiredState| desired.exit || desired.starts != starts || desired.dead && has_hooks;
+                |desired: &DesiredState| desired.exit_runner || desired.starts != starts || desired.dead && has_hooks;
             let desired = wait_for(&mut self.desired, needs_action).await;
-            if desired.starts != starts && !desired.exit {
+            if desired.starts != starts && !desired.exit_runner {
                 // The future is boxed so that a running task does not hold the memory of its start.
                 running = Box::pin(self.start(desired)).await.map(|process| (process, TaskOrigin::Start));
                 continue;
@@ -131,7 +131,7 @@ impl TaskRunner {
             for (mut hook, task) in std::mem::take(&mut self.hooks).into_iter().rev() {
                 hook.stop(&task).await;
             }
-            if desired.exit {
+            if desired.exit_runner {
                 return;
             }
         }
@@ -155,7 +155,7 @@ impl TaskRunner {
             Ok(start) => {
                 driver::start(&self.context, &self.shared, &self.name, start, attempt).await.map_err(StartError::Failed)
             }
-            Err(reason) => Err(reason),
+            Err(error) => Err(error),
         };
         let name = self.name.clone();
         if let Ok((process, _)) = &started {
@@ -163,7 +163,7 @@ impl TaskRunner {
             self.shared.lock().running.insert(name.clone(), RunningTask { handle: process.clone(), usage: None });
         }
         let (message, process) = match started {
-            Ok((process, notes)) => (RunnerMessage::TaskStarted(name, process.clone(), notes), Some(process)),
+            Ok((process, warnings)) => (RunnerMessage::TaskStarted(name, process.clone(), warnings), Some(process)),
             Err(StartError::Failed(failure)) => (RunnerMessage::StartFailed(name, failure), None),
             Err(StartError::Cancelled) => (RunnerMessage::StartCancelled(name), None),
         };
@@ -178,7 +178,7 @@ impl TaskRunner {
             let is_cancellable = hook.is_cancellable();
             let outcome = tokio::select! {
                 biased;
-                _ = wait_for(&mut self.desired, |desired| desired.killing || desired.exit), if is_cancellable => {
+                _ = wait_for(&mut self.desired, |desired| desired.killing || desired.exit_runner), if is_cancellable => {
                     return Err(StartError::Cancelled);
                 }
                 outcome = hook.prestart(task, &mut start) => outcome,
@@ -224,9 +224,10 @@ impl TaskRunner {
         }
         loop {
             let updates = self.handled_updates;
-            let needs_action = |desired: &DesiredState| desired.killing || desired.exit || desired.updates != updates;
+            let needs_action =
+                |desired: &DesiredState| desired.killing || desired.exit_runner || desired.updates != updates;
             let desired = wait_for(&mut self.desired, needs_action).await;
-            if desired.killing || desired.exit {
+            if desired.killing || desired.exit_runner {
                 break;
             }
             self.handled_updates = desired.updates;
@@ -237,13 +238,13 @@ impl TaskRunner {
         for (hook, task) in self.hooks.iter_mut().rev() {
             hook.pre_kill(task).await;
         }
-        let desired = wait_for(&mut self.desired, |desired| desired.stop.is_some() || desired.exit).await;
+        let desired = wait_for(&mut self.desired, |desired| desired.stop.is_some() || desired.exit_runner).await;
         if let Some((signal, timeout)) = desired.stop {
             let (runner, name) = (&self.shared.runner, &self.name);
             let emit = |event| drop(runner.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
             Box::pin(process::stop(process, signal, timeout, emit)).await;
         }
-        wait_for(&mut self.desired, |desired| desired.exit).await;
+        wait_for(&mut self.desired, |desired| desired.exit_runner).await;
     }
 }
 

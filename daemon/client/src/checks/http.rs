@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::checks::spec::Tls;
 
-    fn get_probe(port: u16, path: &str) -> HttpProbe {
+    fn http_get_probe(port: u16, path: &str) -> HttpProbe {
         HttpProbe {
             endpoint: Endpoint { host: "127.0.0.1".into(), port },
             https: false,
@@ -192,17 +192,17 @@ mod tests {
             ("/429", Critical, Warning),
             ("/503", Critical, Critical),
         ] {
-            assert_eq!(probe(&get_probe(port, path), Provider::Nomad).await.unwrap().state, nomad, "{path}");
-            assert_eq!(probe(&get_probe(port, path), Provider::Consul).await.unwrap().state, consul, "{path}");
+            assert_eq!(probe(&http_get_probe(port, path), Provider::Nomad).await.unwrap().state, nomad, "{path}");
+            assert_eq!(probe(&http_get_probe(port, path), Provider::Consul).await.unwrap().state, consul, "{path}");
         }
     }
 
     #[tokio::test]
     async fn endless_body_is_truncated_and_redirect_loop_fails() {
         let port = serve(None).await;
-        let flooded = probe(&get_probe(port, "/flood"), Provider::Nomad).await.unwrap();
+        let flooded = probe(&http_get_probe(port, "/flood"), Provider::Nomad).await.unwrap();
         assert_eq!((flooded.status_code, flooded.output.len()), (500, MAX_OUTPUT));
-        assert!(matches!(probe(&get_probe(port, "/loop"), Provider::Nomad).await, Err(ProbeError::Redirect(_))));
+        assert!(matches!(probe(&http_get_probe(port, "/loop"), Provider::Nomad).await, Err(ProbeError::Redirect(_))));
     }
 
     #[tokio::test]
@@ -212,7 +212,7 @@ mod tests {
         let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let config = builder.with_single_cert(vec![certified.cert.der().clone()], key).unwrap();
-        let mut check = HttpProbe { https: true, ..get_probe(serve(Some(Arc::new(config).into())).await, "/200") };
+        let mut check = HttpProbe { https: true, ..http_get_probe(serve(Some(Arc::new(config).into())).await, "/200") };
         assert!(matches!(probe(&check, Provider::Consul).await, Err(ProbeError::Tls(..))));
         check.tls.skip_verify = true;
         assert_eq!(probe(&check, Provider::Consul).await.unwrap().state, CheckState::Passing);
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn redirect_to_another_host_drops_headers() {
         let location = HeaderValue::from_static("https://[::1]/health?full=1");
-        let next = follow_redirect(&get_probe(80, "/"), StatusCode::FOUND, &location).unwrap();
+        let next = follow_redirect(&http_get_probe(80, "/"), StatusCode::FOUND, &location).unwrap();
         assert_eq!((next.endpoint.to_string().as_str(), next.https), ("[::1]:443", true));
         assert_eq!((next.path.as_str(), next.headers.len()), ("/health?full=1", 0));
     }

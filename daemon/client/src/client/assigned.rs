@@ -101,7 +101,9 @@ impl Inner {
     fn assign(self: &Arc<Self>, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
         let id = assigned.allocation.id;
         let previous = assigned.allocation.previous_allocation;
-        if let Some(files_owner) = self.never_started().get(&previous) { assigned.allocation.previous_allocation = *files_owner; }
+        if let Some(files_owner) = self.lock_never_started().get(&previous) {
+            assigned.allocation.previous_allocation = *files_owner;
+        }
         let existing = self.lock_allocations().get(&id).cloned();
         if let Some(shared) = existing {
             if update_kind == UpdateKind::Resync && !assigned.allocation.client_status.is_terminal() {
@@ -146,7 +148,7 @@ impl Inner {
         let Ok(predecessor) = self.shared_alloc(lost.previous_allocation) else { return };
         // The directory is missing if a successor has moved it.
         let has_files = predecessor.directory.shared_dir().join("data").is_dir();
-        let mut never_started = self.never_started();
+        let mut never_started = self.lock_never_started();
         if has_files && never_started.len() < MAX_KNOWN {
             never_started.insert(lost.id, predecessor.id);
         }
@@ -194,13 +196,13 @@ impl Inner {
                 has_volumes && job_and_group(&old).is_some_and(|(_, group)| runner::writes_to_volumes(group));
             runner::must_wait_for(&old.allocation, new, share_volumes)
         };
-        let stopping = allocations.values().chain(&*self.deleted()).filter(must_wait_for).cloned().collect();
+        let stopping = allocations.values().chain(&*self.lock_deleted()).filter(must_wait_for).cloned().collect();
         let (node, resources) = (self.context.node(), &new.allocated_resources);
-        let memory_gate = MemoryGate::if_needed(&node, resources, allocations.values().chain(&*self.deleted()));
-        let replaces = previous.is_some() && previous != new.id;
+        let memory_gate = MemoryGate::if_needed(&node, resources, allocations.values().chain(&*self.lock_deleted()));
+        let has_predecessor = previous.is_some() && previous != new.id;
         // A local predecessor is already in `stopping`.
-        let has_remote_predecessor = replaces && has_volumes && !allocations.contains_key(&previous);
-        let inherits_disk = disk.is_sticky_or_migrated() && replaces;
+        let has_remote_predecessor = has_predecessor && has_volumes && !allocations.contains_key(&previous);
+        let inherits_disk = disk.is_sticky_or_migrated() && has_predecessor;
         let disk_source = inherits_disk.then(|| {
             let local_chain = predecessors(&allocations, previous);
             if local_chain.is_empty() { Predecessor::Remote(previous) } else { Predecessor::Local(local_chain) }
@@ -215,9 +217,9 @@ impl Inner {
 
     /// Stops an allocation that the servers have deleted, and removes its files.
     fn remove(self: &Arc<Self>, id: AllocationId) {
-        self.never_started().remove(&id);
+        self.lock_never_started().remove(&id);
         let Some(shared) = self.lock_allocations().remove(&id) else { return };
-        let mut deleted = self.deleted();
+        let mut deleted = self.lock_deleted();
         deleted.push(Arc::clone(&shared));
         deleted.retain(|alloc| !alloc.runner.is_closed());
         drop(deleted);

@@ -20,7 +20,7 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
     let cpuinfo_count = cpuinfo.lines().filter(|line| line.starts_with("processor")).count().max(1);
     let cores: BTreeSet<u16> =
         if online.is_empty() { (0..u16::try_from(cpuinfo_count).unwrap_or(u16::MAX)).collect() } else { online };
-    let speed = detect_mhz(&cpuinfo).unwrap_or_else(|| {
+    let core_mhz = detect_mhz(&cpuinfo).unwrap_or_else(|| {
         if config.cpu_total_compute.is_none() {
             tracing::warn!(
                 "cannot detect the CPU frequency, so each core counts as {FALLBACK_MHZ} MHz: set \
@@ -39,29 +39,30 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
     let usable: Vec<u16> =
         reservable.difference(&reserved).copied().filter(|core| cgroup_allowed.contains(core)).collect();
     let core_count = cores.len() as u64;
-    let total = config.cpu_total_compute.unwrap_or(core_count * speed);
-    let per_core = total.checked_div(core_count).unwrap_or(0);
-    let reserved_mhz = if reserved.is_empty() { config.reserved.cpu } else { reserved.len() as u64 * per_core };
+    let total_mhz = config.cpu_total_compute.unwrap_or(core_count * core_mhz);
+    let mhz_per_core = total_mhz.checked_div(core_count).unwrap_or(0);
+    let reserved_mhz = if reserved.is_empty() { config.reserved.cpu } else { reserved.len() as u64 * mhz_per_core };
 
     set_attribute(node, "cpu.arch", go_architecture(std::env::consts::ARCH));
     set_attribute(node, "cpu.modelname", cpuinfo_field(&cpuinfo, "model name").unwrap_or_default());
     set_attribute(node, "cpu.numcores", core_count);
-    set_attribute(node, "cpu.frequency", speed);
+    set_attribute(node, "cpu.frequency", core_mhz);
     set_attribute(node, "cpu.reservablecores", usable.len());
-    set_attribute(node, "cpu.totalcompute", total);
-    set_attribute(node, "cpu.usablecompute", total.saturating_sub(reserved_mhz));
+    set_attribute(node, "cpu.totalcompute", total_mhz);
+    set_attribute(node, "cpu.usablecompute", total_mhz.saturating_sub(reserved_mhz));
     let nodes = numa_nodes();
     set_attribute(node, "numa.node.count", nodes.len().max(1));
     for (id, cores) in &nodes {
         set_attribute(node, &format!("numa.node{id}.cores"), cores);
     }
     let resources = &mut node.node_resources.cpu;
-    resources.cpu_shares = i64::try_from(total).unwrap_or(i64::MAX);
+    resources.cpu_shares = i64::try_from(total_mhz).unwrap_or(i64::MAX);
     resources.total_cpu_cores = core_count;
     resources.reservable_cpu_cores = usable;
     node.reserved_resources.cpu.cpu_shares = reserved_mhz;
     node.reserved_resources.cpu.reserved_cpu_cores = reserved.iter().copied().collect();
-    node.node_resources.processors = Some(topology(&cores, &reserved, speed, config.cpu_total_compute, reserved_mhz));
+    node.node_resources.processors =
+        Some(topology(&cores, &reserved, core_mhz, config.cpu_total_compute, reserved_mhz));
     Ok(())
 }
 
@@ -70,7 +71,7 @@ fn topology(
     cores: &BTreeSet<u16>,
     disabled: &BTreeSet<u16>,
     speed: u64,
-    total: Option<u64>,
+    total_override: Option<u64>,
     reserved_mhz: u64,
 ) -> Map<String, Value> {
     let core = |id: &u16| {
@@ -83,7 +84,7 @@ fn topology(
         "Cores": cores.iter().map(core).collect::<Vec<_>>(),
         "Distances": null,
         "Nodes": [0],
-        "OverrideTotalCompute": total.unwrap_or(0),
+        "OverrideTotalCompute": total_override.unwrap_or(0),
         "OverrideWitholdCompute": reserved_mhz,
     });
     Map::from_iter([("Topology".to_owned(), topology)])
@@ -131,8 +132,8 @@ fn cpuinfo_field<'a>(cpuinfo: &'a str, key: &str) -> Option<&'a str> {
 }
 
 /// Maps to Go's architecture names, which job constraints use.
-fn go_architecture(rust: &str) -> &str {
-    match rust {
+fn go_architecture(rust_arch: &str) -> &str {
+    match rust_arch {
         "x86_64" => "amd64",
         "x86" => "386",
         "aarch64" => "arm64",
@@ -200,8 +201,8 @@ mod tests {
 
     #[test]
     fn reservable_cores_are_limited_by_the_cgroup() {
-        let subdirectory = crate::testing::TempDir::new("cores");
-        let cgroups = subdirectory.path();
+        let temp_dir = crate::testing::TempDir::new("cores");
+        let cgroups = temp_dir.path();
         let cgroup_allowed = || cgroup_cores(cgroups, "/nomad.slice");
         let write = |file: &str, text: &str| {
             let file = cgroups.join(file);

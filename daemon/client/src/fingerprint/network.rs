@@ -31,7 +31,7 @@ pub struct Interface {
     /// Its hardware address, or "".
     pub mac_address: String,
     /// Its addresses, those of the preferred family first.
-    pub set_addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
 }
 
 impl Uplink {
@@ -39,9 +39,9 @@ impl Uplink {
     fn find<'a>(&self, interfaces: &'a [Interface]) -> Option<&'a Interface> {
         self.find_by_route(interfaces, default_route_device().as_deref())
     }
-    fn find_by_route<'a>(&self, interfaces: &'a [Interface], route: Option<&str>) -> Option<&'a Interface> {
+    fn find_by_route<'a>(&self, interfaces: &'a [Interface], route_device: Option<&str>) -> Option<&'a Interface> {
         let mut remembered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = select_uplink(interfaces, route, remembered.as_deref())?;
+        let found = select_uplink(interfaces, route_device, remembered.as_deref())?;
         // Do not remember a VPN interface, which has no MAC address and may have had the route when the agent started.
         if !found.mac_address.is_empty() {
             remembered.get_or_insert_with(|| found.name.clone());
@@ -112,7 +112,7 @@ pub fn current_addresses(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
     let route_interface = context.uplink.find(&interfaces)?;
     let mut node = Node::clone(&context.node());
     set_addresses(&mut node, &context.config, &interfaces, Some(route_interface)).ok()?;
-    Some((node, interfaces.into_iter().flat_map(|interface| interface.set_addresses).collect()))
+    Some((node, interfaces.into_iter().flat_map(|interface| interface.addresses).collect()))
 }
 
 /// Replaces the node's interfaces and addresses. `route_interface` is the interface of the default route.
@@ -126,13 +126,13 @@ fn set_addresses(
     node.node_resources.networks.retain(|network| network.mode != HOST_MODE);
     node.node_resources.node_networks.retain(|network| network.mode != HOST_MODE);
     // The preferred family is first.
-    if let Some(address) = chosen.and_then(|interface| interface.set_addresses.first()) {
+    if let Some(address) = chosen.and_then(|interface| interface.addresses.first()) {
         set_attribute(node, "unique.network.ip-address", address);
     }
     let default_name = chosen.map(|interface| interface.name.as_str()).unwrap_or_default();
     if let Some(interface) = chosen {
         let speed = link_speed(&interface.name, config);
-        for address in &interface.set_addresses {
+        for address in &interface.addresses {
             node.node_resources.networks.push(NetworkResource {
                 cidr: format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 }),
                 device: interface.name.clone(),
@@ -236,12 +236,12 @@ fn choose_default_interface<'a>(
 /// The remembered uplink if it has an address, else the interface of the default route.
 fn select_uplink<'a>(
     interfaces: &'a [Interface],
-    route: Option<&str>,
+    route_device: Option<&str>,
     remembered: Option<&str>,
 ) -> Option<&'a Interface> {
     let by_name = |name: &str| interfaces.iter().find(|interface| interface.name == name);
-    let route = route?;
-    remembered.and_then(by_name).or_else(|| by_name(route))
+    let route_device = route_device?;
+    remembered.and_then(by_name).or_else(|| by_name(route_device))
 }
 
 /// The current interface of the default route.
@@ -257,7 +257,7 @@ fn aliased_addresses(
     networks: &BTreeMap<String, HostNetwork>,
 ) -> Vec<NodeNetworkAddress> {
     let mut entries = Vec::new();
-    for address in &interface.set_addresses {
+    for address in &interface.addresses {
         let mut add_alias = |alias: &str, reserved_ports: &str| {
             entries.push(NodeNetworkAddress {
                 address: address.to_string(),
@@ -344,16 +344,16 @@ fn list_interfaces(config: &ClientConfig) -> Vec<Interface> {
             let interface = by_name.entry(name.clone()).or_insert_with(|| Interface {
                 mac_address: mac_address(&name),
                 name,
-                set_addresses: Vec::new(),
+                addresses: Vec::new(),
             });
-            interface.set_addresses.push(address);
+            interface.addresses.push(address);
         }
     }
     let mut interfaces: Vec<Interface> = by_name.into_values().collect();
-    let preferred = |address: &IpAddr| address.is_ipv6() == (config.preferred_family == Some(AddressFamily::V6));
+    let is_preferred = |address: &IpAddr| address.is_ipv6() == (config.preferred_family == Some(AddressFamily::V6));
     for interface in &mut interfaces {
-        sort_addresses(&mut interface.set_addresses);
-        interface.set_addresses.sort_by_key(|address| !preferred(address));
+        sort_addresses(&mut interface.addresses);
+        interface.addresses.sort_by_key(|address| !is_preferred(address));
     }
     interfaces
 }
@@ -421,7 +421,7 @@ mod tests {
 
     fn device(name: &str, address: &str) -> Interface {
         let mac_address = if name.starts_with("wg") { String::new() } else { "52:54:00:00:00:01".to_owned() };
-        Interface { name: name.to_owned(), mac_address, set_addresses: vec![address.parse().unwrap()] }
+        Interface { name: name.to_owned(), mac_address, addresses: vec![address.parse().unwrap()] }
     }
 
     #[test]
@@ -480,7 +480,7 @@ mod tests {
         let interface = Interface {
             name: "eth0".to_owned(),
             mac_address: String::new(),
-            set_addresses: vec!["10.1.2.3".parse().unwrap(), "fd00::1".parse().unwrap()],
+            addresses: vec!["10.1.2.3".parse().unwrap(), "fd00::1".parse().unwrap()],
         };
         let network = |cidr: &str, interface: &str| HostNetwork {
             cidr: cidr.to_owned(),

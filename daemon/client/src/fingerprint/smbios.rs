@@ -43,10 +43,10 @@ mod tests {
 
     #[test]
     fn prefers_current_speed_over_max_speed() {
-        let other = structure(0, 9, 9, b"Amazon EC2\0one\0\0");
+        let bios = structure(0, 9, 9, b"Amazon EC2\0one\0\0");
         let empty_socket = structure(PROCESSOR_TYPE, 0, 0, b"\0\0");
         let speed = |last: &[u8]| {
-            let tables: Vec<u8> = [&other[..], &empty_socket[..], last].concat();
+            let tables: Vec<u8> = [&bios[..], &empty_socket[..], last].concat();
             processor_speed(&tables)
         };
         assert_eq!(speed(&structure(PROCESSOR_TYPE, 3000, 2600, b"CPU 0\0\0")), Some(2600));

@@ -138,8 +138,8 @@ fn probe_until_result(
     mut path_exists: impl FnMut(&Path) -> Option<bool>,
     result_tx: oneshot::Sender<bool>,
 ) {
-    if let Some(missing) = mounts::missing_mount_error(path) {
-        tracing::warn!("the host_volume {} is not offered: {missing}", path.display());
+    if let Some(mount_error) = mounts::missing_mount_error(path) {
+        tracing::warn!("the host_volume {} is not offered: {mount_error}", path.display());
     }
     while !result_tx.is_closed() {
         let exists = if mounts::missing_mount_error(path).is_none() { path_exists(path) } else { None };

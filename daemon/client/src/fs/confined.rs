@@ -105,7 +105,8 @@ impl ConfinedRoot {
         let root = rustix::fs::openat(CWD, &self.path, flags, Mode::empty()).ok();
         let (Some(root), Some(file)) = (root.as_ref().and_then(real_path), real_path(located)) else { return true };
         self.tasks.iter().any(|task| {
-            let task_dir = root.join(task); file.starts_with(task_dir.join("secrets")) || file.starts_with(task_dir.join("private"))
+            let task_dir = root.join(task);
+            file.starts_with(task_dir.join("secrets")) || file.starts_with(task_dir.join("private"))
         })
     }
 

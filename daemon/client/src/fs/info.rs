@@ -112,13 +112,13 @@ mod tests {
 
     #[test]
     fn the_content_type_is_detected_from_name_and_bytes() {
-        for (name, head, kind) in [
+        for (name, head, expected) in [
             ("x.stdout.0", &b"hello\n"[..], "text/plain; charset=utf-8"),
             ("x", b"", "text/plain; charset=utf-8"),
             ("x", b"\x7fELF\x02\x01\x01\0", "application/octet-stream"),
             ("x.json", b"{}", "application/json"),
         ] {
-            assert_eq!(content_type(name, head), kind, "{name}");
+            assert_eq!(content_type(name, head), expected, "{name}");
         }
     }
 }

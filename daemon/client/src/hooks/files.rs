@@ -118,7 +118,7 @@ pub(crate) struct OutputFile {
 }
 
 /// Writes a file, and returns whether its content changed. There is no fsync: after a power loss it is rendered again.
-pub(crate) fn write(sandbox: &Sandbox, output: &OutputFile, random: u64) -> io::Result<bool> {
+pub(crate) fn write(sandbox: &Sandbox, output: &OutputFile, random_suffix: u64) -> io::Result<bool> {
     let OutputFile { path, content, permissions, replace } = output;
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::ISDIR)?;
     let directory = create_directories(&open_root(sandbox)?, parent)?;
@@ -137,7 +137,7 @@ pub(crate) fn write(sandbox: &Sandbox, output: &OutputFile, random: u64) -> io::
             file.set_len(content.len() as u64)?;
         }
         _ => {
-            let temporary = format!(".template-{random:016x}");
+            let temporary = format!(".template-{random_suffix:016x}");
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let mut file = File::from(rustix::fs::openat(&directory, &temporary, flags, Mode::RUSR | Mode::WUSR)?);
             let written = file.write_all(content).and_then(|()| set_permissions(&file, *permissions));

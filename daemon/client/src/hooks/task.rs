@@ -48,13 +48,13 @@ pub struct TaskStart {
     /// The image of a container.
     pub image: Option<ImageDigest>,
     /// Messages about what the host cannot provide or enforce.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl TaskStart {
     /// A start to which no hook has contributed yet.
     pub fn new(origin: TaskOrigin) -> Self {
-        Self { origin, mounts: Vec::new(), network: TaskNetwork::default(), image: None, notes: Vec::new() }
+        Self { origin, mounts: Vec::new(), network: TaskNetwork::default(), image: None, warnings: Vec::new() }
     }
 }
 

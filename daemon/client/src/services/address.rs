@@ -48,7 +48,7 @@ pub enum AddressError {
 /// A port of a `network` block.
 struct Port<'a> {
     host_ip: &'a str,
-    host: i64,
+    host_port: i64,
     to: i64,
 }
 
@@ -62,8 +62,8 @@ impl Addresses {
             None if label.is_empty() => Ok(0),
             None => label.parse().map_err(|_| invalid()),
         };
-        let host_port = port.as_ref().map(|port| port.host);
-        let inner_port = port.as_ref().map(|port| if port.to > 0 { port.to } else { port.host });
+        let host_port = port.as_ref().map(|port| port.host_port);
+        let inner_port = port.as_ref().map(|port| if port.to > 0 { port.to } else { port.host_port });
         let host_address = || Ok((self.host_ip(port.as_ref(), label).to_owned(), port_number(host_port)?));
         match mode {
             "" | "auto" if !address.is_empty() => Ok((address.to_owned(), port_number(host_port)?)),
@@ -94,11 +94,11 @@ impl Addresses {
             task_resources.into_iter().flat_map(|task_resources| &task_resources.networks).find_map(|network| {
                 let port =
                     network.reserved_ports.iter().chain(&network.dynamic_ports).find(|port| port.label == label)?;
-                Some(Port { host_ip: &network.ip, host: port.value, to: port.to })
+                Some(Port { host_ip: &network.ip, host_port: port.value, to: port.to })
             });
         task_port.or_else(|| {
             let port = self.resources.shared.ports.iter().find(|port| port.label.as_str() == label)?;
-            Some(Port { host_ip: &port.host_ip, host: port.value, to: port.to })
+            Some(Port { host_ip: &port.host_ip, host_port: port.value, to: port.to })
         })
     }
 

@@ -31,7 +31,7 @@ impl Registration {
 
     /// Registers the services of the job's current version, replacing the previous ones. A check that has not changed
     /// keeps running. A service that cannot be registered is skipped and reported in an event.
-    pub fn register(&mut self, alloc: &AllocHandle, registration_origin: RegistrationOrigin) {
+    pub fn register(&mut self, alloc: &AllocHandle, origin: RegistrationOrigin) {
         let (job_version, services, errors) = self.resolve(alloc);
         for error in errors {
             alloc.try_emit(self.owner.clone(), TaskEventKind::HookFailed, format!("Not registered: {error}"));
@@ -40,7 +40,7 @@ impl Registration {
             return self.deregister(alloc);
         }
         let specs: Vec<CheckSpec> = services.iter().flat_map(|service| service.checks.clone()).collect();
-        alloc.services().register(&self.owner, job_version, services, registration_origin);
+        alloc.services().register(&self.owner, job_version, services, origin);
         let mut previous = std::mem::take(&mut self.checks);
         for spec in specs {
             let running = previous.remove(&spec.id).filter(|(running, _)| **running == spec).unwrap_or_else(|| {

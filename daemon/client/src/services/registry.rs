@@ -92,14 +92,13 @@ impl ServiceRegistry {
         owner: &ServiceOwner,
         job_version: u64,
         services: Vec<ServiceSpec>,
-        registration_origin: RegistrationOrigin,
+        origin: RegistrationOrigin,
     ) {
         let mut previous = self.take_checks(owner);
         for spec in services.iter().flat_map(|service| &service.checks) {
-            let restored =
-                self.restored.remove(&spec.id).filter(|_| registration_origin == RegistrationOrigin::Adopted);
+            let restored = self.restored.remove(&spec.id).filter(|_| origin == RegistrationOrigin::Adopted);
             let existing = previous.remove(&spec.id).or(restored.map(|saved| CheckEntry { saved, latest: None }));
-            if existing.is_none() && registration_origin == RegistrationOrigin::Adopted {
+            if existing.is_none() && origin == RegistrationOrigin::Adopted {
                 // The task was started by a release that ran no checks, and an upgrade must not restart it.
                 self.never_passed.insert(spec.id.clone());
             }

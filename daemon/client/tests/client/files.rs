@@ -168,18 +168,18 @@ async fn a_followed_file_reports_growth_truncation_and_deletion() {
 /// A mounted file system that blocks every request until it is dropped.
 struct HungMount {
     fuse_device: Option<fs::File>,
-    location: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl HungMount {
     /// `None` if mounting is not possible here.
-    fn mount(location: PathBuf) -> Option<Self> {
-        fs::create_dir(&location).unwrap();
+    fn mount(mount_point: PathBuf) -> Option<Self> {
+        fs::create_dir(&mount_point).unwrap();
         let fuse_device = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse_device.as_raw_fd());
         let options = CString::new(options).unwrap();
-        mount("silent", &location, "fuse", MountFlags::empty(), Some(options.as_c_str())).ok()?;
-        Some(Self { fuse_device: Some(fuse_device), location })
+        mount("silent", &mount_point, "fuse", MountFlags::empty(), Some(options.as_c_str())).ok()?;
+        Some(Self { fuse_device: Some(fuse_device), mount_point })
     }
 }
 
@@ -187,7 +187,7 @@ impl Drop for HungMount {
     fn drop(&mut self) {
         // Close the FUSE device first, so that blocked requests fail.
         drop(self.fuse_device.take());
-        let _ = unmount(&self.location, UnmountFlags::DETACH);
+        let _ = unmount(&self.mount_point, UnmountFlags::DETACH);
     }
 }
 
@@ -203,7 +203,9 @@ async fn an_unresponsive_file_system_blocks_only_its_users() {
         server.wait_status(id, ClientStatus::Complete).await;
     };
     let mut blocked_task = script_task("t", "");
-    blocked_task.config.insert("command".to_owned(), hung_mount.location.join("program").display().to_string().into());
+    blocked_task
+        .config
+        .insert("command".to_owned(), hung_mount.mount_point.join("program").display().to_string().into());
     let starting = [(); 8].map(|()| server.assign(allocation(JobType::Batch, vec![blocked_task.clone()])));
     for id in starting {
         let setup_message = "Building Task Directory".to_owned();
@@ -417,12 +419,12 @@ async fn migration_skips_a_predecessor_that_failed_to_take_the_files() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     // A file blocks its directory, or a subdirectory after an earlier agent created the rest.
-    for location in ["", "/alloc/logs"] {
+    for subpath in ["", "/alloc/logs"] {
         let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
         let first = server.assign(allocation(JobType::Batch, vec![writer]));
         server.wait_status(first, ClientStatus::Complete).await;
         let second = successor_of(first);
-        let blocker = dir.path().join(format!("alloc/{}{location}", second.allocation.id));
+        let blocker = dir.path().join(format!("alloc/{}{subpath}", second.allocation.id));
         fs::create_dir_all(blocker.parent().unwrap()).unwrap();
         fs::write(blocker, "").unwrap();
         let second = server.assign(second);
@@ -570,11 +572,11 @@ async fn startup_removes_only_this_agents_leftover_container_roots() {
     if !detected {
         return eprintln!("SKIPPED: the docker driver is not available");
     }
-    let [unknown, corrupt, other_agents] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
-    let roots = [unknown, corrupt, other_agents].map(|id| dir.path().join(format!("images/roots/{id}.web")));
+    let [unknown, corrupt, of_other_agent] = [7, 8, 9].map(|byte| AllocationId([byte; 16]));
+    let roots = [unknown, corrupt, of_other_agent].map(|id| dir.path().join(format!("images/roots/{id}.web")));
     roots.iter().for_each(|root| fs::create_dir(root).unwrap());
     fs::create_dir_all(dir.path().join(format!("client/allocations/{corrupt}/tasks/web"))).unwrap();
-    fs::create_dir_all(dir.path().join(format!("alloc-of-another/{other_agents}"))).unwrap();
+    fs::create_dir_all(dir.path().join(format!("alloc-of-another/{of_other_agent}"))).unwrap();
     let agent = TestAgent::start(&server, &dir).await;
     assert_eq!(roots.map(|root| root.exists()), [false, false, true]);
     agent.crash().await;
@@ -591,9 +593,9 @@ async fn a_failed_removal_is_retried() {
     let task = script_task("web", "touch local/held; exec sleep 1000");
     let id = server.assign(allocation(JobType::Service, vec![task]));
     server.wait_status(id, ClientStatus::Running).await;
-    let locations =
-        ["alloc", "alloc/strays", "client/allocations"].map(|location| dir.path().join(format!("{location}/{id}")));
-    let path = locations[0].join("web/local/held");
+    let alloc_paths =
+        ["alloc", "alloc/strays", "client/allocations"].map(|parent| dir.path().join(format!("{parent}/{id}")));
+    let path = alloc_paths[0].join("web/local/held");
     wait_until("the task to write its file", || path.exists()).await;
     let immutable_file = fs::File::open(path).unwrap();
     let make_immutable = |flags: IFlags| ioctl_setflags(&immutable_file, flags | IFlags::IMMUTABLE).map(|()| flags);
@@ -602,9 +604,9 @@ async fn a_failed_removal_is_retried() {
         return stop_and_clean_up(&server, id, agent).await;
     };
     server.stop(id);
-    wait_until("the removal attempt", || !locations[2].exists()).await;
-    assert!(!locations[0].exists(), "a successor would mistake the remainder for the complete data");
+    wait_until("the removal attempt", || !alloc_paths[2].exists()).await;
+    assert!(!alloc_paths[0].exists(), "a successor would mistake the remainder for the complete data");
     ioctl_setflags(&immutable_file, flags).unwrap();
-    wait_until("the files to be removed", || !locations.iter().any(|alloc_path| alloc_path.exists())).await;
+    wait_until("the files to be removed", || !alloc_paths.iter().any(|alloc_path| alloc_path.exists())).await;
     agent.crash().await;
 }

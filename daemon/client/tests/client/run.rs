@@ -159,12 +159,14 @@ async fn lifecycle_tasks_run_around_the_main_task() {
         task
     };
     let tasks = vec![
-        lifecycle_task("init", "prestart", false), lifecycle_task("side", "prestart", true),
+        lifecycle_task("init", "prestart", false),
+        lifecycle_task("side", "prestart", true),
         script_task(
             "main",
             "echo main >> $NOMAD_ALLOC_DIR/order; until grep -q after $NOMAD_ALLOC_DIR/order; do sleep 0.01; done",
         ),
-        lifecycle_task("after", "poststart", false), lifecycle_task("cleanup", "poststop", false),
+        lifecycle_task("after", "poststart", false),
+        lifecycle_task("cleanup", "poststop", false),
     ];
     let id = server.assign(allocation(JobType::Batch, tasks));
     let update = server.wait_status(id, ClientStatus::Complete).await;
@@ -183,8 +185,8 @@ async fn lifecycle_tasks_run_around_the_main_task() {
 async fn a_task_survives_an_agent_crash_and_loses_no_output() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
-    let count = "i=0; while :; do echo $i; i=$((i+1)); sleep 0.01; done";
-    let id = server.assign(allocation(JobType::Service, vec![script_task("count", count)]));
+    let counting_script = "i=0; while :; do echo $i; i=$((i+1)); sleep 0.01; done";
+    let id = server.assign(allocation(JobType::Service, vec![script_task("count", counting_script)]));
     let before = server.wait_status(id, ClientStatus::Running).await;
     let node = agent.client.node_id();
     agent.crash().await;
@@ -508,18 +510,18 @@ async fn an_allocation_with_volumes_waits_for_all_stopping_allocations_of_its_jo
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     // The job was stopped and run again, and its allocation indexes are now on other nodes.
-    let numbered = |number: u64, task| {
+    let allocation_with_index = |number: u64, task| {
         allocation_with(JobType::Service, vec![task], |group, allocation| {
             group.volumes.insert("data".into(), VolumeRequest::default());
             (allocation.name, allocation.create_index) = (format!("job.g[{number}]").into(), number);
         })
     };
     let wait_for_end_file = "until test -e $NOMAD_TASK_DIR/end; do sleep 0.01; done";
-    let first = server.assign(numbered(0, slow_to_stop("t", wait_for_end_file)));
+    let first = server.assign(allocation_with_index(0, slow_to_stop("t", wait_for_end_file)));
     wait_until("the signal trap to be installed", || read_log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.stop(first);
     // A stopped allocation gets a runner only while it waits for another.
-    let mut second = numbered(1, script_task("t", "true"));
+    let mut second = allocation_with_index(1, script_task("t", "true"));
     second.allocation.desired_status = DesiredStatus::Stop;
     let second = server.assign(second);
     wait_until("the second allocation to wait", || agent.client.allocations().contains(&second)).await;

@@ -216,7 +216,7 @@ async fn an_unlisted_allocation_is_removed_with_its_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_stops_no_older_allocation() {
+async fn a_new_cluster_does_not_stop_older_allocations() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let web = vec![script_task("web", "exec sleep 1000")];

@@ -32,9 +32,9 @@ fn file_check(dir: &TempDir) -> ServiceCheck {
     ServiceCheck { command: "/bin/sh".to_owned(), args: vec!["-c".to_owned(), command], ..check("script") }
 }
 
-fn set_passing(dir: &TempDir, is_up: bool) {
+fn set_passing(dir: &TempDir, is_passing: bool) {
     let path = dir.path().join("up");
-    if is_up { std::fs::write(path, "").unwrap() } else { std::fs::remove_file(path).unwrap() }
+    if is_passing { std::fs::write(path, "").unwrap() } else { std::fs::remove_file(path).unwrap() }
 }
 
 fn web_task(service: Service) -> Task {

@@ -88,7 +88,7 @@ impl FakeServer {
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
-    fn changed(&self) {
+    fn notify_changed(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
     fn broadcast(state: &mut FakeServerState, message: &NodeAllocations) {
@@ -250,7 +250,7 @@ impl Service for FakeServer {
             other => return Err(RpcError::Refused(format!("{other:?}"))),
         };
         drop(state);
-        self.changed();
+        self.notify_changed();
         Ok(response)
     }
 
@@ -360,14 +360,14 @@ impl TestAgent {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
         let client = loop {
             let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
-            let started = Client::start(config.clone(), Arc::new(InProcess::new(service)), runtime.clone()).await;
-            match started {
+            let result = Client::start(config.clone(), Arc::new(InProcess::new(service)), runtime.clone()).await;
+            match result {
                 // A child that another test has forked shares the previous agent's lock until it execs.
                 Err(StartError::Identity(error)) if tokio::time::Instant::now() < deadline => {
                     assert!(error.to_string().contains("in use"), "{error}");
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
-                started => break started.unwrap(),
+                result => break result.unwrap(),
             }
         };
         client.wait_until_registered().await;

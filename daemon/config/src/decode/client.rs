@@ -37,10 +37,12 @@ impl Decoder {
                 let interface = network.text_or("interface", "");
                 // A template without a result is kept unexpanded. It then matches no interface, whereas an empty name
                 // would match all.
-                let device = address::expand(&interface, interfaces).ok().filter(|device| !device.is_empty());
+                let expanded_interface = address::expand(&interface, interfaces)
+                    .ok()
+                    .filter(|expanded_interface| !expanded_interface.is_empty());
                 let network = HostNetwork {
                     cidr: network.text_or("cidr", ""),
-                    interface: device.unwrap_or(interface),
+                    interface: expanded_interface.unwrap_or(interface),
                     reserved_ports: self.reserved_ports(network),
                 };
                 (name.clone(), network)
@@ -212,11 +214,11 @@ impl Decoder {
 }
 
 /// Returns whether `text` is a subnet of the given family that has at least one address besides the bridge's.
-fn is_subnet(text: &str, ipv4: bool) -> bool {
+fn is_subnet(text: &str, is_ipv4: bool) -> bool {
     let Some((address, length)) = text.split_once('/') else { return false };
     match (address.parse::<IpAddr>(), length.parse::<u8>()) {
-        (Ok(IpAddr::V4(_)), Ok(length)) => ipv4 && length <= 30,
-        (Ok(IpAddr::V6(_)), Ok(length)) => !ipv4 && length <= 126,
+        (Ok(IpAddr::V4(_)), Ok(length)) => is_ipv4 && length <= 30,
+        (Ok(IpAddr::V6(_)), Ok(length)) => !is_ipv4 && length <= 126,
         _ => false,
     }
 }

@@ -84,7 +84,7 @@ impl Decoder {
     }
 
     pub(super) fn limits(&mut self, block: Block<'_>) -> Limits {
-        let mut handshake = |key: &str| {
+        let mut handshake_timeout = |key: &str| {
             let timeout = block.duration(key, seconds(5));
             if timeout.0 > 0 && timeout <= MAX_HANDSHAKE_TIMEOUT {
                 return timeout;
@@ -96,7 +96,7 @@ impl Decoder {
             seconds(5)
         };
         let (https_handshake_timeout, rpc_handshake_timeout) =
-            (handshake("https_handshake_timeout"), handshake("rpc_handshake_timeout"));
+            (handshake_timeout("https_handshake_timeout"), handshake_timeout("rpc_handshake_timeout"));
         let range = 0..=1_000_000;
         Limits {
             http_max_conns_per_client: self.integer(block, "http_max_conns_per_client", 100, range.clone()) as usize,

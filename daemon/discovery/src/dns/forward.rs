@@ -78,7 +78,7 @@ impl Forwarder {
         for recursor in self.recursors().await.into_iter().filter(|recursor| Some(*recursor) != self.listen_address) {
             // Other callers share the response, so the ID must not be one that a caller can choose or predict.
             getrandom::fill(&mut query[..2]).ok()?;
-            match tokio::time::timeout(RECURSOR_TIMEOUT, exchange(recursor, &query, transport)).await {
+            match tokio::time::timeout(RECURSOR_TIMEOUT, query_recursor(recursor, &query, transport)).await {
                 Ok(Ok(response))
                     if matches!(response_code(&response), ResponseCode::ServFail | ResponseCode::Refused) =>
                 {
@@ -112,13 +112,14 @@ pub fn response_code(response: &[u8]) -> ResponseCode {
     ResponseCode::from_low(response[3] & 0x0f)
 }
 
-async fn exchange(recursor: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
-    let matches = |packet: &[u8]| packet.len() >= HEADER_SIZE && packet[..2] == query[..2] && packet[2] & 0x80 != 0;
+async fn query_recursor(recursor: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
+    let is_response_to_query =
+        |packet: &[u8]| packet.len() >= HEADER_SIZE && packet[..2] == query[..2] && packet[2] & 0x80 != 0;
     if transport == Transport::Tcp {
         let mut stream = TcpStream::connect(recursor).await?;
         write_frame(&mut stream, query).await?;
         let response = read_frame(&mut stream).await?;
-        return if matches(&response) { Ok(response) } else { Err(io::ErrorKind::InvalidData.into()) };
+        return if is_response_to_query(&response) { Ok(response) } else { Err(io::ErrorKind::InvalidData.into()) };
     }
     let bind_address: IpAddr =
         if recursor.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -129,7 +130,7 @@ async fn exchange(recursor: SocketAddr, query: &[u8], transport: Transport) -> i
     socket.connect(recursor).await?;
     socket.send(query).await?;
     let mut response = Vec::with_capacity(usize::from(u16::MAX));
-    while !matches(&response) {
+    while !is_response_to_query(&response) {
         response.clear();
         socket.recv_buf(&mut response).await?;
     }

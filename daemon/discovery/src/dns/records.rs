@@ -99,8 +99,8 @@ impl Question<'_> {
         Some(Answer::from_records([uncached_record(self.name.clone(), RData::PTR(PTR(name?)))]))
     }
 
-    fn accepts_type(&self, kind: RecordType) -> bool {
-        self.record_type == kind || self.record_type == RecordType::ANY
+    fn accepts_type(&self, record_type: RecordType) -> bool {
+        self.record_type == record_type || self.record_type == RecordType::ANY
     }
 
     fn address_record(&self, address: IpAddr) -> Option<Record> {

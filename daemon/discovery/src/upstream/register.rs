@@ -90,7 +90,7 @@ pub struct DesiredServices {
 /// The registrations of one node.
 pub struct Registrar {
     consul: Consul,
-    node: String,
+    node_id: String,
     /// What was sent, by service ID, without the states of its checks. Null for a service that has to be sent again.
     registered: BTreeMap<String, Value>,
     /// What was reported to the TTL checks.
@@ -99,8 +99,8 @@ pub struct Registrar {
 
 impl Registrar {
     /// The registrations that Consul already has are unknown until the first [`Self::refresh`].
-    pub fn new(consul: Consul, node: NodeId) -> Self {
-        Self { consul, node: node.to_string(), registered: BTreeMap::new(), reported: BTreeMap::new() }
+    pub fn new(consul: Consul, node_id: NodeId) -> Self {
+        Self { consul, node_id: node_id.to_string(), registered: BTreeMap::new(), reported: BTreeMap::new() }
     }
 
     /// Reads this node's registrations from the Consul agent. The next [`Self::sync`] restores those that Consul lost,
@@ -108,7 +108,7 @@ impl Registrar {
     pub async fn refresh(&mut self) -> Result<(), ConsulError> {
         let get = |path| self.consul.send(self.consul.request(Method::GET, path));
         let services: BTreeMap<String, wire::Service> = parse_body(&get("agent/services").await?)?;
-        let owned = services.into_iter().filter(|(_, service)| service.meta.get(OWNER_META) == Some(&self.node));
+        let owned = services.into_iter().filter(|(_, service)| service.meta.get(OWNER_META) == Some(&self.node_id));
         let mut previous = std::mem::take(&mut self.registered);
         self.registered = owned.map(|(id, _)| (id.clone(), previous.remove(&id).unwrap_or_default())).collect();
         self.reported.clear();
@@ -142,7 +142,7 @@ impl Registrar {
     }
 
     async fn register(&mut self, service: &AgentService) -> Result<(), ConsulError> {
-        let (id, definition) = (service.instance.id.as_str(), service.definition(&self.node));
+        let (id, definition) = (service.instance.id.as_str(), service.definition(&self.node_id));
         if self.registered.get(id) != Some(&definition) {
             let mut body = definition.clone();
             for (index, check) in service.checks.iter().enumerate() {
@@ -170,11 +170,11 @@ impl Registrar {
 }
 
 impl AgentService {
-    fn definition(&self, node: &str) -> Value {
+    fn definition(&self, node_id: &str) -> Value {
         let instance = &self.instance;
         let extras = instance.extras.as_deref().cloned().unwrap_or_default();
         let mut meta = extras.meta;
-        meta.extend([("external-source".to_owned(), "nomad".to_owned()), (OWNER_META.to_owned(), node.to_owned())]);
+        meta.extend([("external-source".to_owned(), "nomad".to_owned()), (OWNER_META.to_owned(), node_id.to_owned())]);
         let tagged: BTreeMap<_, _> =
             extras.tagged_addresses.iter().map(|(tag, address)| (tag, wire::Address::parse(address))).collect();
         json!({

@@ -126,10 +126,10 @@ fn parse_nodes(response: &Response) -> Result<Vec<nomadd_model::CatalogNode>, Co
 }
 
 /// Logs a failure, unless another key has just done so.
-fn warn_throttled(last: &Mutex<Option<Instant>>, path: &str, error: &ConsulError) {
-    let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-    if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
-        *last = Some(Instant::now());
+fn warn_throttled(last_warning: &Mutex<Option<Instant>>, path: &str, error: &ConsulError) {
+    let mut last_warning = last_warning.lock().unwrap_or_else(PoisonError::into_inner);
+    if last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARNING_INTERVAL) {
+        *last_warning = Some(Instant::now());
         tracing::warn!(path, %error, "cannot read from Consul; templates and DNS keep the last value");
     }
 }

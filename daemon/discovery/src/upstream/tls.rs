@@ -23,7 +23,9 @@ pub(super) fn client_config(endpoint: &Endpoint, is_https: bool) -> Result<Clien
     let roots = load_roots(endpoint, is_https && !endpoint.skip_verify)?;
     let name = endpoint.server_name.clone().map(ServerName::try_from).transpose();
     let verifier = Verifier {
-        chain: WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok(),
+        chain_verifier: WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+            .build()
+            .ok(),
         name: name.map_err(|_| tls_error(&"tls_server_name is not a host name"))?,
         skip_verify: endpoint.skip_verify,
         algorithms: provider.signature_verification_algorithms,
@@ -86,7 +88,7 @@ fn file_error<E: Display>(path: &Path) -> impl FnOnce(E) -> SetupError {
 #[derive(Debug)]
 struct Verifier {
     /// Absent if no CA is trusted.
-    chain: Option<Arc<WebPkiServerVerifier>>,
+    chain_verifier: Option<Arc<WebPkiServerVerifier>>,
     name: Option<ServerName<'static>>,
     skip_verify: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -104,8 +106,8 @@ impl ServerCertVerifier for Verifier {
         if self.skip_verify {
             return Ok(ServerCertVerified::assertion());
         }
-        let chain = self.chain.as_ref().ok_or(rustls::CertificateError::UnknownIssuer)?;
-        chain.verify_server_cert(certificate, intermediates, self.name.as_ref().unwrap_or(host), ocsp, now)
+        let chain_verifier = self.chain_verifier.as_ref().ok_or(rustls::CertificateError::UnknownIssuer)?;
+        chain_verifier.verify_server_cert(certificate, intermediates, self.name.as_ref().unwrap_or(host), ocsp, now)
     }
 
     fn verify_tls12_signature(

@@ -22,7 +22,7 @@ api_struct! {
     /// The body of `/v1/catalog/node/NAME`.
     pub struct NodeServices {
         pub node: Option<Node> = "Node",
-        pub convert_services: BTreeMap<String, Service> = "Services",
+        pub services: BTreeMap<String, Service> = "Services",
     }
 
     /// A node of the catalog.
@@ -127,9 +127,9 @@ pub fn convert_instances(entries: Vec<HealthEntry>) -> DataValue {
     value
 }
 
-pub fn convert_node_services(NodeServices { node, convert_services }: NodeServices) -> DataValue {
+pub fn convert_node_services(NodeServices { node, services }: NodeServices) -> DataValue {
     let Some(node) = node.map(Node::into_catalog_node) else { return DataValue::default() };
-    let instances = convert_services.into_values().map(|service| service.into_instance(&node, Vec::new())).collect();
+    let instances = services.into_values().map(|service| service.into_instance(&node, Vec::new())).collect();
     DataValue { instances, nodes: vec![node], ..DataValue::default() }
 }
 

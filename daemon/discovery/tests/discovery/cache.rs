@@ -45,11 +45,11 @@ async fn the_last_value_is_served_through_an_outage() {
 async fn on_demand_keys_never_evict_task_keys() {
     let (_, cache, _) = new_cache();
     cache.watch(service_key("template")).value().await;
-    let watch_number = |number: usize| cache.watch_on_demand(service_key(&number.to_string()));
-    let mut watches: Vec<_> = (0..MAX_ON_DEMAND_KEYS).map(|number| watch_number(number).unwrap()).collect();
-    assert_eq!(watch_number(MAX_ON_DEMAND_KEYS).unwrap_err(), CacheFull);
+    let watch_nth_key = |number: usize| cache.watch_on_demand(service_key(&number.to_string()));
+    let mut watches: Vec<_> = (0..MAX_ON_DEMAND_KEYS).map(|number| watch_nth_key(number).unwrap()).collect();
+    assert_eq!(watch_nth_key(MAX_ON_DEMAND_KEYS).unwrap_err(), CacheFull);
     cache.watch(service_key("another-template")).value().await;
     watches.pop();
-    watch_number(MAX_ON_DEMAND_KEYS).unwrap().value().await;
+    watch_nth_key(MAX_ON_DEMAND_KEYS).unwrap().value().await;
     assert!(cache.watch(service_key("template")).current().is_some());
 }

@@ -148,8 +148,8 @@ async fn forwards_other_names_and_skips_a_looping_recursor() {
     let (looping, real) =
         (UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
     let agent = start_agent(vec![looping.local_addr().unwrap(), real.local_addr().unwrap()]);
-    let (rounds, dns) = (Arc::new(AtomicUsize::new(0)), agent.dns);
-    let counter = Arc::clone(&rounds);
+    let (looped_queries, dns) = (Arc::new(AtomicUsize::new(0)), agent.dns);
+    let counter = Arc::clone(&looped_queries);
     tokio::spawn(async move {
         let mut buffer = [0; 512];
         while let Ok(length) = looping.recv(&mut buffer).await {
@@ -169,7 +169,7 @@ async fn forwards_other_names_and_skips_a_looping_recursor() {
         }
     });
     assert_eq!(format_records(&query_udp(dns, &query("www.example.", RecordType::A)).await.answers), "192.0.2.1");
-    assert_eq!(rounds.load(Ordering::Relaxed), 1);
+    assert_eq!(looped_queries.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ pub struct MountSources<'a> {
     /// The task directory, inside `allocation_dir`.
     pub task_directory: &'a Path,
     /// The shared `alloc` directory, inside `allocation_dir`.
-    pub alloc_directory: &'a Path,
+    pub shared_directory: &'a Path,
     /// Whether other host paths and named volumes may be mounted.
     pub volumes_enabled: bool,
 }
@@ -82,7 +82,7 @@ impl MountSources<'_> {
         let is_in_task_directory = path
             .strip_prefix(self.task_directory)
             .is_ok_and(|relative| relative != Path::new("") && is_normal(relative));
-        is_in_task_directory || path.strip_prefix(self.alloc_directory).is_ok_and(is_normal)
+        is_in_task_directory || path.strip_prefix(self.shared_directory).is_ok_and(is_normal)
     }
 
     /// Fails with advice unless host paths and named volumes are enabled.
@@ -102,9 +102,9 @@ fn resolve_beneath(root: &Path, relative: &Path, create_missing: bool) -> io::Re
     let check = || -> io::Result<PathBuf> {
         let root = rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let found = super::open_at(&root, relative, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?;
-        let real = |file: &OwnedFd| std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
-        let found = real(&found)?;
-        found.strip_prefix(real(&root)?).map(Path::to_owned).map_err(io::Error::other)
+        let real_path = |file: &OwnedFd| std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let found = real_path(&found)?;
+        found.strip_prefix(real_path(&root)?).map(Path::to_owned).map_err(io::Error::other)
     };
     match check() {
         Err(error) if error.kind() == io::ErrorKind::NotFound && create_missing => {
@@ -161,15 +161,16 @@ mod tests {
         let sources = MountSources {
             allocation_dir: &directory,
             task_directory: &task,
-            alloc_directory: &shared,
+            shared_directory: &shared,
             volumes_enabled,
         };
         let reader = ConfigReader::interpolated("docker", &keys::KEYS, &config).unwrap();
-        let mount_configs = mounts::read(&reader).map_err(|error| error.to_string())?; mount_configs.into_iter().map(|(_, mount_config)| find(mount_config, &sources)).collect()
+        let mount_configs = mounts::read(&reader).map_err(|error| error.to_string())?;
+        mount_configs.into_iter().map(|(_, mount_config)| resolve_mount(mount_config, &sources)).collect()
     }
 
     /// Resolves the source of a mount as the driver would.
-    fn find(config: MountConfig, sources: &MountSources<'_>) -> Result<ResolvedMount, String> {
+    fn resolve_mount(config: MountConfig, sources: &MountSources<'_>) -> Result<ResolvedMount, String> {
         Ok(match &config.source {
             MountSource::Path(path) => ResolvedMount::Mount(build_mount(&config, sources.resolve(path)?)),
             MountSource::Tmpfs(options) => ResolvedMount::Mount(build_mount(&config, tmpfs_source(*options))),

@@ -41,8 +41,7 @@ struct SyscallRule {
     /// Older profiles have one rule for each call.
     #[serde(default)]
     name: String,
-    #[serde(rename = "action")]
-    parse_action: String,
+    action: String,
     #[serde(default)]
     errno_ret: Option<u16>,
     #[serde(default)]
@@ -114,11 +113,11 @@ fn compile_profile(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, St
     let default = parse_action(&default_action, default_errno_ret)?;
     let mut rules = Vec::new();
     for syscall_rule in syscalls.unwrap_or_default() {
-        let SyscallRule { names, name, parse_action: action_name, errno_ret, args, includes, excludes } = syscall_rule;
-        let result = parse_action(&action_name, errno_ret)?;
+        let SyscallRule { names, name, action: action_name, errno_ret, args, includes, excludes } = syscall_rule;
+        let action = parse_action(&action_name, errno_ret)?;
         let (includes, excludes) = (includes.unwrap_or_default(), excludes.unwrap_or_default());
         // Like Docker, skip rules whose action equals the default.
-        if result == default || !includes.matches_all(target) || excludes.matches_any(target) {
+        if action == default || !includes.matches_all(target) || excludes.matches_any(target) {
             continue;
         }
         let conditions = args.unwrap_or_default().iter().map(Argument::condition).collect::<Result<Vec<_>, _>>()?;
@@ -129,7 +128,7 @@ fn compile_profile(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, St
             let Some(number) = syscall_number(&name) else {
                 // Profiles list the calls of all architectures. An unknown name may be a newer call: an allow rule for
                 // it can be skipped, but a deny rule must not be ignored.
-                if is_known_syscall(&name) || result == libc::SECCOMP_RET_ALLOW {
+                if is_known_syscall(&name) || action == libc::SECCOMP_RET_ALLOW {
                     continue;
                 }
                 return Err(format!("it denies the unknown system call {:?}", truncated(&name)));
@@ -139,9 +138,9 @@ fn compile_profile(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, St
                 true => rules.extend(conditions.iter().map(|single| Rule {
                     number,
                     conditions: vec![*single],
-                    action: result,
+                    action: action,
                 })),
-                false => rules.push(Rule { number, conditions: conditions.clone(), action: result }),
+                false => rules.push(Rule { number, conditions: conditions.clone(), action: action }),
             }
         }
     }

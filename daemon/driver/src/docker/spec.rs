@@ -66,7 +66,8 @@ impl SpecInputs<'_> {
             kill_timeout,
         } = task;
         let config = self.config;
-        let requested_user = user.filter(|user| !user.is_empty())
+        let requested_user = user
+            .filter(|user| !user.is_empty())
             .or(podman::keep_id_user(config)?)
             .unwrap_or_else(|| self.image.user.clone());
         let resolved_user = user::lookup(self.root, &requested_user, &config.strings("group_add"))
@@ -112,7 +113,7 @@ impl SpecInputs<'_> {
         let sources = MountSources {
             allocation_dir,
             task_directory: &task_directory,
-            alloc_directory: &alloc_directory,
+            shared_directory: &alloc_directory,
             volumes_enabled: self.settings.volumes_enabled,
         };
         let mut requested_mounts = Vec::new();
@@ -241,15 +242,22 @@ impl SpecInputs<'_> {
         group_netns: Option<PathBuf>,
     ) -> Result<(), PrepareError> {
         let config = self.config;
-        let checked_mode = |key: &'static str, allowed_modes_key: &str| { let requested = isolation::to_share(options::namespace_mode(config, key)?);
+        let checked_mode = |key: &'static str, allowed_modes_key: &str| {
+            let requested = isolation::to_supervisor_mode(options::namespace_mode(config, key)?);
             let allowed = self.settings.allowed_modes.get(allowed_modes_key);
-            if requested == NamespaceMode::Host && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host"))
+            if requested == NamespaceMode::Host
+                && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host"))
             {
                 return Err(config.error(key, "is \"host\", which the agent's allowed_modes does not allow"));
             }
-            Ok(requested) }; container.namespaces.pid = checked_mode("pid_mode", "pid")?; container.namespaces.ipc = checked_mode("ipc_mode", "ipc")?; container.namespaces.uts = checked_mode("uts_mode", "uts")?;
+            Ok(requested)
+        };
+        container.namespaces.pid = checked_mode("pid_mode", "pid")?;
+        container.namespaces.ipc = checked_mode("ipc_mode", "ipc")?;
+        container.namespaces.uts = checked_mode("uts_mode", "uts")?;
         // Containers always share the host's user namespace, so only the check against `allowed_modes` matters.
-        checked_mode("userns_mode", "userns")?; container.namespaces.cgroup = checked_mode("cgroupns", "cgroup")?;
+        checked_mode("userns_mode", "userns")?;
+        container.namespaces.cgroup = checked_mode("cgroupns", "cgroup")?;
         container.namespaces.network = match (options::network_mode(config)?, group_netns) {
             (NetworkMode::Default | NetworkMode::Host, None) => Network::Host,
             (NetworkMode::None, None) => Network::None,

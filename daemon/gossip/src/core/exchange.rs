@@ -162,11 +162,7 @@ impl Core {
         let present = self.present_members();
         if !present.is_empty() {
             let to = present[self.rng.random_range(0..present.len())].address;
-            self.take_actions.push(Action::Exchange {
-                to,
-                reason: ExchangeReason::Sync,
-                request: self.digest_request(),
-            });
+            self.actions.push(Action::Exchange { to, reason: ExchangeReason::Sync, request: self.digest_request() });
         }
         let delay = self.jittered(self.timing.sync_interval);
         self.timers.push(now.monotonic + delay, TimerKind::Sync);
@@ -181,7 +177,7 @@ impl Core {
             .collect();
         if !failed.is_empty() {
             let to = failed[self.rng.random_range(0..failed.len())];
-            self.take_actions.push(Action::Exchange {
+            self.actions.push(Action::Exchange {
                 to,
                 reason: ExchangeReason::Reconnect,
                 request: self.digest_request(),
@@ -204,7 +200,7 @@ impl Core {
             tags: BTreeMap::new(),
         };
         let request = Request::Entries { sender: self.identity.clone(), entries: vec![entry] };
-        self.take_actions.push(Action::Exchange { to, reason: ExchangeReason::Confirm, request });
+        self.actions.push(Action::Exchange { to, reason: ExchangeReason::Confirm, request });
     }
 
     fn digest_request(&self) -> Request {

@@ -146,7 +146,7 @@ impl Core {
             return;
         }
         self.identity.generation = generation;
-        self.take_actions.push(Action::PersistGeneration { generation });
+        self.actions.push(Action::PersistGeneration { generation });
         let identity = self.identity.clone();
         let name = identity.name.clone();
         self.table.update(&name, |record| {

@@ -124,7 +124,11 @@ impl Core {
             State::Alive | State::Suspect => self.apply_to_foca(now, entry, rebroadcast),
             State::Leaving => {
                 self.apply_to_foca(now, entry, rebroadcast);
-                if self.table.get(name).is_some_and(|record| record.identity == *identity && record.status == Status::Alive) {
+                if self
+                    .table
+                    .get(name)
+                    .is_some_and(|record| record.identity == *identity && record.status == Status::Alive)
+                {
                     self.table.set_status(name, Status::Leaving, self.monotonic_wall_time(now));
                 }
             }

@@ -40,17 +40,17 @@ pub struct EventLoop {
 impl EventLoop {
     /// Runs until it is cancelled.
     pub async fn run(mut self) {
-        let exchanges = Arc::new(Semaphore::new(MAX_EXCHANGES));
+        let exchange_permits = Arc::new(Semaphore::new(MAX_EXCHANGES));
         let mut buffer = vec![0; 2 * MAX_PACKET_BYTES];
-        let (mut published, mut published_at) = (0, self.started_at);
+        let (mut published_revision, mut published_at) = (0, self.started_at);
         let mut persister = PeerPersister { revision: 0, deadline: None };
         let mut completion: Option<Completion> = None;
         loop {
             let revision = self.core.table().revision();
             let mut wake_at = self.core.next_deadline().map_or_else(far_future, |at| self.started_at + at);
-            if revision != published {
+            if revision != published_revision {
                 if self.core.table().len() <= MAX_SMALL_POOL_SIZE || published_at.elapsed() >= PUBLISH_INTERVAL {
-                    (published, published_at) = (revision, Instant::now());
+                    (published_revision, published_at) = (revision, Instant::now());
                     self.publish(revision);
                 } else {
                     wake_at = wake_at.min(published_at + PUBLISH_INTERVAL);
@@ -59,7 +59,7 @@ impl EventLoop {
             if let Some(complete) = completion.take() {
                 complete();
             }
-            wake_at = wake_at.min(persister.poll_due(&self, revision).unwrap_or_else(far_future));
+            wake_at = wake_at.min(persister.persist_if_due(&self, revision).unwrap_or_else(far_future));
             tokio::select! {
                 received = self.socket.recv_from(&mut buffer) => self.handle_received(received, &mut buffer),
                 command = self.commands.recv() => match command {
@@ -76,7 +76,7 @@ impl EventLoop {
                     self.core.tick(now);
                 }
             }
-            self.perform_actions(&exchanges);
+            self.perform_actions(&exchange_permits);
             *self.shared.core_stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
                 (self.core.dropped(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
         }
@@ -117,7 +117,7 @@ impl EventLoop {
         }
     }
 
-    fn perform_actions(&mut self, exchanges: &Arc<Semaphore>) {
+    fn perform_actions(&mut self, exchange_permits: &Arc<Semaphore>) {
         for action in self.core.take_actions() {
             match action {
                 Action::Send { to, packet } => {
@@ -135,7 +135,7 @@ impl EventLoop {
                     }
                 }
                 Action::Exchange { to, reason, request } => {
-                    let Ok(permit) = Arc::clone(exchanges).try_acquire_owned() else {
+                    let Ok(permit) = Arc::clone(exchange_permits).try_acquire_owned() else {
                         self.shared.counters.record_overload();
                         continue;
                     };
@@ -191,7 +191,7 @@ struct PeerPersister {
 }
 
 impl PeerPersister {
-    fn poll_due(&mut self, event_loop: &EventLoop, revision: u64) -> Option<Instant> {
+    fn persist_if_due(&mut self, event_loop: &EventLoop, revision: u64) -> Option<Instant> {
         let directory = event_loop.shared.directory.clone()?;
         if self.revision != revision && self.deadline.is_none() {
             self.deadline = Some(Instant::now() + PERSIST_DELAY);

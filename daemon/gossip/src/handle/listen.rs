@@ -57,14 +57,14 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
 
 async fn serve_connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), StreamError> {
     let _ = stream.set_nodelay(true);
-    let introduction = shared.introduction.load_full();
-    if !introduction.is_empty() {
+    let locate_response = shared.locate_response.load_full();
+    if !locate_response.is_empty() {
         let mut first_byte = [0];
         let Ok(peeked) = timeout(shared.timing.exchange_timeout / 2, stream.peek(&mut first_byte)).await else {
             return Ok(());
         };
         if peeked? == 1 && first_byte == [LOCATE_MAGIC] {
-            return Ok(respond_to_locate(stream, &introduction).await?);
+            return Ok(respond_to_locate(stream, &locate_response).await?);
         }
     }
     let handshake = Session::accept(stream, shared.keyring.clone());

@@ -13,13 +13,13 @@ use std::path::Path;
 pub const MAX_PEERS: usize = 64;
 const MAX_FILE_SIZE: u64 = 64 * 1024;
 
-/// Returns a generation that is higher than any earlier one and at least `now` (Unix milliseconds), after persisting
+/// Returns a generation that is higher than any earlier one and at least `now_ms` (Unix milliseconds), after persisting
 /// it.
-pub fn next_generation(directory: &Path, now: u64) -> io::Result<u64> {
+pub fn next_generation(directory: &Path, now_ms: u64) -> io::Result<u64> {
     fs::create_dir_all(directory)?;
     let previous: u64 =
         read(&directory.join("generation")).and_then(|text| text.trim().parse().ok()).unwrap_or_default();
-    let generation = now.max(previous.saturating_add(1));
+    let generation = now_ms.max(previous.saturating_add(1));
     persist_generation(directory, generation)?;
     Ok(generation)
 }

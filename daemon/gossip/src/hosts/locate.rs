@@ -25,12 +25,12 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The servers that a member knows, as sent to a new client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Introduction {
+pub struct LocateResponse {
     #[serde(default)]
     servers: Vec<ServerRecord>,
 }
 
-impl Introduction {
+impl LocateResponse {
     pub(super) fn new(mut servers: Vec<ServerRecord>) -> Self {
         servers.truncate(MAX_SERVERS);
         Self { servers }
@@ -55,23 +55,23 @@ impl Introduction {
 }
 
 /// Sends a locate request to the member at `HOST:PORT`.
-pub async fn locate(address: &str) -> io::Result<Introduction> {
+pub async fn locate(address: &str) -> io::Result<LocateResponse> {
     let request = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(&[LOCATE_MAGIC]).await?;
         stream.shutdown().await?;
         let mut response = Vec::new();
         stream.take(MAX_RESPONSE_SIZE).read_to_end(&mut response).await?;
-        let introduction = response.strip_prefix(&[LOCATE_MAGIC]).and_then(decode);
-        introduction.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "this is not an agent's gossip port"))
+        let decoded = response.strip_prefix(&[LOCATE_MAGIC]).and_then(decode);
+        decoded.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "this is not an agent's gossip port"))
     };
     tokio::time::timeout(TIMEOUT, request).await?
 }
 
 /// Responds to a locate request whose byte is waiting in `stream`.
-pub(crate) async fn respond(mut stream: TcpStream, introduction: &[u8]) -> io::Result<()> {
+pub(crate) async fn respond(mut stream: TcpStream, response: &[u8]) -> io::Result<()> {
     // Closing a socket with unread data would reset the connection and lose the response.
     stream.read_u8().await?;
-    stream.write_all(introduction).await?;
+    stream.write_all(response).await?;
     stream.shutdown().await
 }

@@ -21,7 +21,7 @@ use crate::wire::{Entry, Request, Response, State, encode};
 /// The IPv4 and UDP headers.
 const UDP_HEADERS: usize = 28;
 /// The IPv4 and TCP headers of the twelve segments of an exchange, its two greetings, and the framing of its two messages.
-const TCP_EXCHANGE: usize = 12 * 52 + 2 * (20 + OVERHEAD) + 2 * (5 + OVERHEAD);
+const TCP_EXCHANGE_OVERHEAD: usize = 12 * 52 + 2 * (20 + OVERHEAD) + 2 * (5 + OVERHEAD);
 /// The time for the member's own announcements to end.
 const WARM_UP: Duration = Duration::from_secs(120);
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(600);
@@ -37,20 +37,20 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
         ExchangeReason::Join,
         Response::Entries { entries: (1..members).map(entry).collect() },
     );
-    let (mut bytes, mut count) = (0, 0_u64);
+    let (mut bytes, mut sequence) = (0, 0_u64);
     while let Some(monotonic) = core.next_deadline().filter(|monotonic| *monotonic < WARM_UP + MEASUREMENT_PERIOD) {
         core.tick(now(monotonic));
         for action in core.take_actions() {
             let size = match action {
                 Action::Send { packet, .. } => {
-                    count += 1;
-                    let reply = acknowledge(&packet, count);
+                    sequence += 1;
+                    let reply = acknowledge(&packet, sequence);
                     reply.iter().for_each(|reply| core.handle_packet(now(monotonic), reply));
                     [Some(packet), reply].iter().flatten().map(|packet| packet.len() + OVERHEAD + UDP_HEADERS).sum()
                 }
                 Action::Exchange { request: request @ Request::Digest { .. }, .. } => {
                     let in_sync = Response::Differs { buckets: Vec::new(), entries: Vec::new() };
-                    encode(&request)?.len() + encode(&in_sync)?.len() + TCP_EXCHANGE
+                    encode(&request)?.len() + encode(&in_sync)?.len() + TCP_EXCHANGE_OVERHEAD
                 }
                 Action::Exchange { .. } => return None,
                 Action::PersistGeneration { .. } | Action::Warn(_) => 0,
@@ -77,14 +77,14 @@ fn entry(number: u32) -> Entry {
 }
 
 /// The acknowledgement of a ping.
-fn acknowledge(packet: &[u8], count: u64) -> Option<Vec<u8>> {
+fn acknowledge(packet: &[u8], sequence: u64) -> Option<Vec<u8>> {
     let mut codec = Codec::default();
     let Header { src, dst, message: Message::Ping(number), .. } =
         codec.decode_header(packet.get(ENVELOPE_BYTES..)?).ok()?
     else {
         return None;
     };
-    let mut reply = [packet.get(..1)?, &count.to_be_bytes()].concat();
+    let mut reply = [packet.get(..1)?, &sequence.to_be_bytes()].concat();
     let header = Header { src: dst, src_incarnation: 0, dst: src, message: Message::Ack(number) };
     codec.encode_header(&header, &mut reply).ok()?;
     Some(reply)

@@ -88,7 +88,7 @@ fn stalled_process_does_not_declare_others_failed() {
             let false_failures: Vec<_> = sim.failures.iter().filter(|(_, observer, _)| *observer == paused).collect();
             assert!(false_failures.is_empty(), "after {stall:?}: {false_failures:?}");
             sim.run_until(30 * SECOND, "all members see each other as alive", |sim| {
-                (0..5).all(|host| sim.count(host, Status::Alive) == 5)
+                (0..5).all(|host| sim.count_members(host, Status::Alive) == 5)
             });
             assert!(!is_short_stall || sim.failures.is_empty(), "{:?}", sim.failures);
             sim.failures.clear();
@@ -101,12 +101,12 @@ fn partition_heals_despite_clock_steps() {
     let mut sim = Simulation::with_joined_members(11, 6);
     sim.partitioned = [0, 1, 2].into();
     sim.run_until(15 * SECOND, "each side marks the other as failed", |sim| {
-        (0..6).all(|host| sim.count(host, Status::Failed) == 3)
+        (0..6).all(|host| sim.count_members(host, Status::Failed) == 3)
     });
-    sim.started_at.0 += 2 * 24 * 3_600_000_000_000;
+    sim.wall_clock_origin.0 += 2 * 24 * 3_600_000_000_000;
     sim.run_for(60 * SECOND);
     sim.partitioned.clear();
     sim.run_until(60 * SECOND, "all members see each other as alive", |sim| {
-        (0..6).all(|host| sim.count(host, Status::Alive) == 6)
+        (0..6).all(|host| sim.count_members(host, Status::Alive) == 6)
     });
 }

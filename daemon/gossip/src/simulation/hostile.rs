@@ -75,7 +75,7 @@ fn replayed_packet_is_counted_and_dropped() {
         sim.with_core(0, |core, now| core.handle_packet(now, packet));
     }
     assert_eq!(sim.hosts[0].core.dropped().stale as usize, packets.len());
-    assert_eq!(sim.count(0, Status::Alive), 1);
+    assert_eq!(sim.count_members(0, Status::Alive), 1);
 }
 
 #[test]
@@ -200,13 +200,13 @@ fn state_sizes_after_packets(payload: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
 #[test]
 fn forged_packets_leave_bounded_state() {
     // Each dead member appears in two generations.
-    let dead = state_sizes_after_packets(|number| {
+    let sizes_after_dead_members = state_sizes_after_packets(|number| {
         let mut payload = vec![0_u8, 1];
         let member = foca::Member::down(forged_identity(1 + number / 2, 1 + u64::from(number)));
         Codec::default().encode_member(&member, &mut payload).unwrap();
         payload
     });
-    assert!(dead[0] <= 100 && dead[1] < 100, "{dead:?}");
+    assert!(sizes_after_dead_members[0] <= 100 && sizes_after_dead_members[1] < 100, "{sizes_after_dead_members:?}");
     let sizes_after_announcements = state_sizes_after_packets(|number| {
         let kind = BroadcastKind::Tags { version: (1, 1), tags: Default::default() };
         let announcement =

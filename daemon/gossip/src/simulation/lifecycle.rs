@@ -21,7 +21,7 @@ fn new_member_learns_the_list_at_once_and_its_tags_propagate() {
     sim.start(30, "late.global");
     sim.join(30, 17);
     sim.run_for(Duration::from_millis(20));
-    assert_eq!(sim.count(30, Status::Alive), 31, "one exchange is enough");
+    assert_eq!(sim.count_members(30, Status::Alive), 31, "one exchange is enough");
     for host in 0..30 {
         assert_eq!(tags_of(&sim, 30, &name(host))["host"], host.to_string().as_str());
     }
@@ -118,7 +118,7 @@ fn force_leave_before_failure_detection_applies_despite_clock_steps() {
     sim.hosts[2].alive = false;
     sim.with_core(3, |core, now| core.force_leave(now, &failed_name.as_str().into(), Prune::Keep)).unwrap();
     assert_eq!(sim.status(3, &failed_name), Some(Status::Alive), "the failure is not detected yet");
-    sim.started_at.0 += 3_600_000_000_000;
+    sim.wall_clock_origin.0 += 3_600_000_000_000;
     sim.run_until(10 * SECOND, "the failure is detected", |sim| sim.status(3, &failed_name) != Some(Status::Alive));
     assert_eq!(sim.status(3, &failed_name), Some(Status::Left));
 }
@@ -193,7 +193,7 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
         let record = sim.hosts[host].core.table().get(&name(1)).unwrap();
         assert_eq!((record.identity.address, record.status), (address(1), Status::Alive));
     }
-    assert_eq!(sim.count(3, Status::Alive), 1, "the duplicate must not join");
+    assert_eq!(sim.count_members(3, Status::Alive), 1, "the duplicate must not join");
     // The name is free when its holder is gone.
     sim.hosts[1].alive = false;
     sim.run_until(10 * SECOND, "the first holder has failed", |sim| sim.status(0, &name(1)) == Some(Status::Failed));
@@ -235,19 +235,19 @@ fn merging_pools_keep_the_older_member_of_a_name() {
         sim.run_for(SECOND);
     }
     sim.join(4, 3);
-    sim.run_until(5 * SECOND, "the second pool has formed", |sim| sim.count(3, Status::Alive) == 2);
+    sim.run_until(5 * SECOND, "the second pool has formed", |sim| sim.count_members(3, Status::Alive) == 2);
     sim.join(3, 0);
     sim.run_until(60 * SECOND, "all other members list the older holder of the name", |sim| {
         (0..4).all(|host| {
             let record = sim.hosts[host].core.table().get(&name(1)).unwrap();
             record.identity.address == address(1)
                 && record.status == Status::Alive
-                && sim.count(host, Status::Alive) == 4
+                && sim.count_members(host, Status::Alive) == 4
         })
     });
     sim.run_until(60 * SECOND, "the newer holder learns of the conflict", |sim| sim.hosts[4].core.conflict().is_some());
     sim.run_for(60 * SECOND);
-    assert!((0..4).all(|host| sim.count(host, Status::Alive) == 4), "the membership must stay stable");
+    assert!((0..4).all(|host| sim.count_members(host, Status::Alive) == 4), "the membership must stay stable");
 }
 
 #[test]
@@ -269,11 +269,11 @@ fn new_member_receives_thousands_of_entries_in_one_exchange() {
     let response = crate::wire::decode(&bytes).unwrap();
     sim.with_core(0, |core, now| core.handle_response(now, crate::core::ExchangeReason::Join, response));
     println!("4,998 members, {} bytes, merged in {:?}", bytes.len(), started_at.elapsed());
-    assert_eq!(sim.count(0, Status::Alive), 4999);
+    assert_eq!(sim.count_members(0, Status::Alive), 4999);
     let started_at = std::time::Instant::now();
     sim.join(1, 0);
     println!("join request sent after {:?}", started_at.elapsed());
     sim.run_for(SECOND);
-    assert_eq!(sim.count(1, Status::Alive), 5000);
+    assert_eq!(sim.count_members(1, Status::Alive), 5000);
     println!("list merged by a second member after {:?}", started_at.elapsed());
 }

@@ -136,13 +136,13 @@ impl Lowerer<'_> {
                     parts.push(Part::If(condition, then_parts, else_parts));
                 }
                 Segment::For(directive) => {
-                    let form = &directive.for_expr;
-                    let collection = self.expression(&form.collection_expr)?;
-                    let key_name = form.key_var.as_ref().map(|name| Arc::from(name.as_str()));
+                    let for_expr = &directive.for_expr;
+                    let collection = self.expression(&for_expr.collection_expr)?;
+                    let key_name = for_expr.key_var.as_ref().map(|name| Arc::from(name.as_str()));
                     let body = self.parts(segments)?.0;
                     parts.push(Part::For(TemplateFor {
                         key_name,
-                        value_name: Arc::from(form.value_var.as_str()),
+                        value_name: Arc::from(for_expr.value_var.as_str()),
                         collection,
                         body,
                     }));
@@ -174,7 +174,7 @@ fn strip(segments: &mut [Segment<'_>]) {
 fn unindent(segments: &mut [Segment<'_>]) {
     let indent_width = |text: &str| text[..text.len() - text.trim_start().len()].graphemes(true).count();
     let mut min_indent = usize::MAX;
-    let mut lines = Vec::new();
+    let mut line_start_indices = Vec::new();
     let mut at_line_start = true;
     for (index, segment) in segments.iter().enumerate() {
         let Segment::Text(text) = segment else {
@@ -185,11 +185,11 @@ fn unindent(segments: &mut [Segment<'_>]) {
         };
         if std::mem::take(&mut at_line_start) && !(text.trim().is_empty() && text.ends_with('\n')) {
             min_indent = min_indent.min(indent_width(text));
-            lines.push(index);
+            line_start_indices.push(index);
         }
         at_line_start = text.ends_with('\n');
     }
-    for index in lines {
+    for index in line_start_indices {
         if let Some(Segment::Text(text)) = segments.get_mut(index) {
             let strip_length: usize = text.graphemes(true).take(min_indent).map(str::len).sum();
             text.drain(..strip_length);

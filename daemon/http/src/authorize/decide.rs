@@ -34,9 +34,8 @@ pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) ->
     let (acl, Subject { namespace, job, name }) = (&*caller.acl, subject);
     let require_that =
         |allowed: bool, required: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(required)) };
-    let require_level = |allowed, block: &str, level| {
-        require_that(allowed, format_args!("{block} {{ policy = \"{level}\" }}"))
-    };
+    let require_level =
+        |allowed, block: &str, level| require_that(allowed, format_args!("{block} {{ policy = \"{level}\" }}"));
     let require_in_any_namespace = |capabilities: AnyOf| {
         let allowed = capabilities.iter().any(|capability| acl.allows_in_any_namespace(*capability));
         require_that(allowed, format_args!("{}", describe_capabilities(capabilities)))

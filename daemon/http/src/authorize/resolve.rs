@@ -23,7 +23,7 @@ const REPLICATION_GRACE: Duration = Duration::from_millis(250);
 /// The compiled rules of recent callers.
 #[derive(Debug, Default)]
 pub struct Authorizer {
-    pub(super) rules: AclCache,
+    pub(super) acl_cache: AclCache,
 }
 
 /// The grant of a secret that is valid now, whether ACLs are on or not.

@@ -12,10 +12,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::*;
 use crate::app::{AgentHandle, AgentInfo, Gauge};
 
-struct MockControl;
+struct MockAgentHandle;
 
 #[async_trait]
-impl AgentHandle for MockControl {
+impl AgentHandle for MockAgentHandle {
     async fn hosts(&self) -> Vec<nomadd_model::Host> {
         Vec::new()
     }
@@ -44,7 +44,7 @@ impl AgentHandle for MockControl {
 
 /// A forwarder to one mock server that describes each request, and echoes after an upgrade. The first `failed_attempts`
 /// attempts fail.
-struct SingleServer {
+struct SingleServerForwarder {
     open_attempts: std::sync::atomic::AtomicUsize,
     failed_attempts: usize,
     /// Whether the server exits on the next request.
@@ -52,7 +52,7 @@ struct SingleServer {
 }
 
 #[async_trait]
-impl Forwarder for SingleServer {
+impl Forwarder for SingleServerForwarder {
     fn role(&self) -> AgentRole {
         AgentRole::Client
     }
@@ -103,7 +103,9 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
             let mut stream = TokioIo::new(upgraded.await.unwrap());
-            let mut buf = [0; 4]; stream.read_exact(&mut buf).await.unwrap(); stream.write_all(&buf).await.unwrap();
+            let mut buf = [0; 4];
+            stream.read_exact(&mut buf).await.unwrap();
+            stream.write_all(&buf).await.unwrap();
         });
         let mut response = Response::new(Full::default());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -115,15 +117,16 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
     let hops = parts.headers.get("X-Nomad-Forwarded").unwrap().to_str().unwrap().to_owned();
     let token = parts.headers.get("X-Nomad-Token").map(|token| token.to_str().unwrap().to_owned());
     let length = body.collect().await.unwrap().to_bytes().len();
-    let output = format!("{} {} hops={hops} token={token:?} bytes={length}", parts.method, parts.uri);
-    let mut response = Response::new(Full::from(output));
+    let description = format!("{} {} hops={hops} token={token:?} bytes={length}", parts.method, parts.uri);
+    let mut response = Response::new(Full::from(description));
     response.headers_mut().insert("X-Nomad-Index", HeaderValue::from_static("7"));
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
 }
 
-fn client_agent(failed_attempts: usize) -> (App, Arc<SingleServer>) {
-    let forwarder = Arc::new(SingleServer { open_attempts: 0.into(), failed_attempts, exits_next: false.into() });
+fn client_agent(failed_attempts: usize) -> (App, Arc<SingleServerForwarder>) {
+    let forwarder =
+        Arc::new(SingleServerForwarder { open_attempts: 0.into(), failed_attempts, exits_next: false.into() });
     let runtime = Runtime::real(1);
     let info = AgentInfo {
         region: "global".to_owned(),
@@ -150,7 +153,7 @@ fn client_agent(failed_attempts: usize) -> (App, Arc<SingleServer>) {
         ),
         runtime,
         info: Arc::new(info),
-        control: Arc::new(MockControl),
+        agent_handle: Arc::new(MockAgentHandle),
         cache: Arc::default(),
         authorizer: Arc::default(),
         forwarder: Some(Arc::clone(&forwarder) as _),
@@ -219,10 +222,10 @@ async fn cross_origin_requests_may_only_read() {
 
 /// The forwarder of a follower whose leader accepts a connection and then stops responding, after which another server
 /// is elected.
-struct UnresponsiveLeader(std::sync::atomic::AtomicBool);
+struct HungLeaderForwarder(std::sync::atomic::AtomicBool);
 
 #[async_trait]
-impl Forwarder for UnresponsiveLeader {
+impl Forwarder for HungLeaderForwarder {
     fn role(&self) -> AgentRole {
         AgentRole::Follower
     }
@@ -258,7 +261,7 @@ impl Forwarder for UnresponsiveLeader {
 #[tokio::test(start_paused = true)]
 async fn a_write_fails_promptly_when_a_deposed_leader_hangs() {
     let (mut app, _) = client_agent(0);
-    app.forwarder = Some(Arc::new(UnresponsiveLeader(false.into())));
+    app.forwarder = Some(Arc::new(HungLeaderForwarder(false.into())));
     let head = "PUT /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nConnection: close\r\n\r\n";
     let response = exchange(&app, head, b"{}").await;
     assert!(response.starts_with("HTTP/1.1 500"), "{response}");

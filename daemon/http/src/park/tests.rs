@@ -32,8 +32,8 @@ impl TestConnection {
                 if let Some(park_handle) = park_handle.filter(|_| !is_replay) {
                     park_handle.wait_or_park(Instant::now(), Box::pin(wait)).await;
                 }
-                let agent = request.headers().get("User-Agent").map_or("", |value| value.to_str().unwrap());
-                Ok(Response::new(Body::from(format!("{attempt} {} {agent}{}", request.uri(), "x".repeat(1000)))))
+                let user_agent = request.headers().get("User-Agent").map_or("", |value| value.to_str().unwrap());
+                Ok(Response::new(Body::from(format!("{attempt} {} {user_agent}{}", request.uri(), "x".repeat(1000)))))
             }
         };
         let mut http = http1::Builder::new();

@@ -121,8 +121,8 @@ fn object_id(id: &str, kind: &str) -> Result<ObjectId, ApiError> {
 }
 
 /// Fills in a missing ID from the path, and rejects an ID that differs from it.
-fn apply_path_id(body_id: &mut ObjectId, path: Option<&str>, kind: &str) -> Result<(), ApiError> {
-    let Some(id) = path.map(|id| object_id(id, kind)).transpose()? else { return Ok(()) };
+fn apply_path_id(body_id: &mut ObjectId, path_id: Option<&str>, kind: &str) -> Result<(), ApiError> {
+    let Some(id) = path_id.map(|id| object_id(id, kind)).transpose()? else { return Ok(()) };
     if body_id.is_some() && *body_id != id {
         return Err(ApiError::bad_request(format!("ACL {kind} ID does not match request path")));
     }

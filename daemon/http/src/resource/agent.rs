@@ -26,7 +26,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// `GET /v1/agent/self`.
 pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    response::json(&req, &app.control.agent_self())
+    response::json(&req, &app.agent_handle.agent_self())
 }
 
 /// `GET /v1/agent/health`; 500 if the requested server or client is unhealthy.
@@ -36,48 +36,48 @@ pub async fn health(app: &App, req: ApiRequest) -> ApiResult {
     if !matches!(kind, "" | "server" | "client") {
         return Err(ApiError::bad_request(format!("unknown type {kind:?}; server or client is expected")));
     }
-    let mut parts = serde_json::Map::new();
+    let mut checks = serde_json::Map::new();
     let mut healthy = true;
     if kind == "client" || (kind.is_empty() && app.client.is_some()) {
-        let state = match &app.client {
+        let check = match &app.client {
             None => Err("client not enabled"),
             Some(client) if client.heartbeat_ttl().0 > 0 => Ok(()),
             Some(_) => Err("no known servers"),
         };
-        healthy &= state.is_ok();
-        parts.insert("client".into(), health_of(state));
+        healthy &= check.is_ok();
+        checks.insert("client".into(), health_json(check));
     }
     if kind == "server" || (kind.is_empty() && app.server.is_some()) {
-        let state = match &app.server {
+        let check = match &app.server {
             None => Err("server not enabled"),
             Some(server) if status::has_leader(server) => Ok(()),
             Some(_) => Err("No cluster leader"),
         };
-        healthy &= state.is_ok();
-        parts.insert("server".into(), health_of(state));
+        healthy &= check.is_ok();
+        checks.insert("server".into(), health_json(check));
     }
-    let mut response = response::json(&req, &parts)?;
+    let mut response = response::json(&req, &checks)?;
     if !healthy {
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     }
     Ok(response)
 }
 
-fn health_of(state: Result<(), &str>) -> serde_json::Value {
-    json!({ "ok": state.is_ok(), "message": state.err().unwrap_or("ok") })
+fn health_json(check: Result<(), &str>) -> serde_json::Value {
+    json!({ "ok": check.is_ok(), "message": check.err().unwrap_or("ok") })
 }
 
 /// `GET /v1/agent/hosts` (not in Nomad): all hosts as this agent knows them. It needs no leader.
 pub async fn hosts(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    response::json(&req, &app.control.hosts().await)
+    response::json(&req, &app.agent_handle.hosts().await)
 }
 
 /// `GET /v1/agent/members`.
 pub async fn members(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let info = &app.info;
-    let members = app.control.members();
+    let members = app.agent_handle.members();
     let name = info.name.strip_suffix(&format!(".{}", info.region)).unwrap_or(&info.name);
     response::json(
         &req,
@@ -94,12 +94,12 @@ pub async fn servers(app: &App, req: ApiRequest) -> ApiResult {
         if addresses.is_empty() {
             return Err(ApiError::bad_request("missing server address"));
         }
-        app.control.set_servers(addresses).await.map_err(ApiError::internal)?;
+        app.agent_handle.set_servers(addresses).await.map_err(ApiError::internal)?;
         return Ok(response::empty());
     }
     req.require_get()?;
     app.client()?;
-    response::json(&req, &app.control.servers())
+    response::json(&req, &app.agent_handle.servers())
 }
 
 /// `PUT /v1/agent/join`: makes this agent's server join others.
@@ -145,8 +145,8 @@ pub async fn keyring(app: &App, mut req: ApiRequest, operation: &str) -> ApiResu
             "remove" => KeyringChange::Remove,
             _ => return Err(ApiError::unknown_path()),
         };
-        let delete = req.method == axum::http::Method::DELETE;
-        if !(req.is_put() || (delete && change == KeyringChange::Remove)) {
+        let is_delete = req.method == axum::http::Method::DELETE;
+        if !(req.is_put() || (is_delete && change == KeyringChange::Remove)) {
             return Err(ApiError::method_not_allowed());
         }
         let request: serde_json::Value = req.json().await?;
@@ -155,7 +155,7 @@ pub async fn keyring(app: &App, mut req: ApiRequest, operation: &str) -> ApiResu
     };
     response::json(
         &req,
-        &json!({ "Messages": keys.messages, "Keys": keys.list_keys, "PrimaryKeys": keys.primary, "NumNodes": keys.server_count }),
+        &json!({ "Messages": keys.messages, "Keys": keys.keys, "PrimaryKeys": keys.primary_keys, "NumNodes": keys.server_count }),
     )
 }
 
@@ -163,7 +163,7 @@ pub async fn keyring(app: &App, mut req: ApiRequest, operation: &str) -> ApiResu
 pub async fn schedulers(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let config = app.server()?.worker_config();
-    let started = app.control.started_at();
+    let started = app.agent_handle.started_at();
     let workers: Vec<_> = (0..config.count)
         .map(|index| {
             json!({

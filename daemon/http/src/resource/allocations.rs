@@ -49,13 +49,14 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
             (state, selection)
         });
         let (state, selection) = scan.await.map_err(ApiError::internal)?;
-        let Selection { ids, next_token } = selection?;
+        let Selection { sort_keys, next_token } = selection?;
         meta.next_token = next_token;
-        return response::for_read_bytes(&meta, stream_stubs(&app.runtime.tasks, state, ids, format, parts));
+        return response::for_read_bytes(&meta, stream_stubs(&app.runtime.tasks, state, sort_keys, format, parts));
     }
     blocking::list(app, &req, "allocations", &[Table::Allocations], |state| {
-        let (ids, next_token) = selector.select(state)?;
-        let stubs = ids.iter().filter_map(|(_, id)| Some(view::allocation_stub(state, state.allocation(*id)?, parts)));
+        let (sort_keys, next_token) = selector.select(state)?;
+        let stubs =
+            sort_keys.iter().filter_map(|(_, id)| Some(view::allocation_stub(state, state.allocation(*id)?, parts)));
         blocking::serialize_page(&req, (stubs.collect(), next_token))
     })
     .await
@@ -65,11 +66,11 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 fn stream_stubs(
     tasks: &Tasks,
     state: Arc<State>,
-    ids: Arc<Vec<SortKey>>,
+    sort_keys: Arc<Vec<SortKey>>,
     format: Format,
     parts: AllocationParts,
 ) -> Body {
-    list_stream::body(tasks, state, ids, format, move |state, (_, id)| {
+    list_stream::body(tasks, state, sort_keys, format, move |state, (_, id)| {
         Some(format.serialize_entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
     })
 }
@@ -87,7 +88,7 @@ type SortKey = (u64, AllocationId);
 /// The sorted keys of a long list, and the token of the next page.
 #[derive(Clone, Debug)]
 pub struct Selection {
-    ids: Arc<Vec<SortKey>>,
+    sort_keys: Arc<Vec<SortKey>>,
     next_token: Option<String>,
 }
 
@@ -96,7 +97,7 @@ impl Cacheable for Selection {
     const MAX_ENTRY_BYTES: usize = 32 << 20;
     const MAX_TOTAL_BYTES: usize = 32 << 20;
     fn size(&self) -> usize {
-        self.ids.len() * size_of::<SortKey>()
+        self.sort_keys.len() * size_of::<SortKey>()
     }
 }
 
@@ -104,16 +105,16 @@ impl Selector {
     /// Selects the page through the cache, once per `key` and index.
     fn select_cached(
         &self,
-        cached: &IndexedCache<Selection>,
+        cache: &IndexedCache<Selection>,
         key: &str,
         index: u64,
         state: &State,
     ) -> Result<Selection, ApiError> {
-        cached.get_or_build(key, index, |_| {
+        cache.get_or_build(key, index, |_| {
             let (mut ids, next_token) = self.select(state)?;
             // The vector has capacity for all allocations, and is about to be cached.
             ids.shrink_to_fit();
-            Ok(Selection { ids: Arc::new(ids), next_token })
+            Ok(Selection { sort_keys: Arc::new(ids), next_token })
         })
     }
 
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     /// A state with `count` allocations of one job on one node.
-    fn state(count: u32) -> State {
+    fn state_with_allocations(count: u32) -> State {
         let mut state = State::new();
         let mut index = 1;
         let mut apply = |command| {
@@ -244,8 +245,8 @@ mod tests {
 
     #[test]
     fn identical_requests_share_one_selection() {
-        let (cached, state) = (IndexedCache::default(), state(3));
-        let select = |index| selector().select_cached(&cached, "allocations", index, &state).unwrap().ids;
+        let (cache, state) = (IndexedCache::default(), state_with_allocations(3));
+        let select = |index| selector().select_cached(&cache, "allocations", index, &state).unwrap().sort_keys;
         let first = select(7);
         assert!(first.len() == 3 && Arc::ptr_eq(&first, &select(7)));
         assert!(!Arc::ptr_eq(&first, &select(8)), "a new index needs a new selection");
@@ -253,8 +254,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_list_has_every_allocation_once_and_in_order() {
-        let state = Arc::new(state(3_000));
-        let ids = selector().select_cached(&IndexedCache::default(), "allocations", 1, &state).unwrap().ids;
+        let state = Arc::new(state_with_allocations(3_000));
+        let ids = selector().select_cached(&IndexedCache::default(), "allocations", 1, &state).unwrap().sort_keys;
         let body = stream_stubs(&Tasks::new(), state, Arc::clone(&ids), Format::Compact, PARTS);
         let list: Vec<serde_json::Value> = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
         let listed_ids: Vec<&str> = list.iter().map(|stub| stub["ID"].as_str().unwrap()).collect();
@@ -271,11 +272,11 @@ mod tests {
             let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
             line.split_whitespace().next().unwrap().parse::<f64>().unwrap() * 1024.0 / 1e6
         };
-        let (cached, state) = (IndexedCache::default(), Arc::new(state(1_000_000)));
+        let (cache, state) = (IndexedCache::default(), Arc::new(state_with_allocations(1_000_000)));
         std::fs::write("/proc/self/clear_refs", "5").unwrap();
         let (before, started) = (memory("VmRSS:"), std::time::Instant::now());
-        let ids = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
-        let second = selector().select_cached(&cached, "allocations", 1, &state).unwrap().ids;
+        let ids = selector().select_cached(&cache, "allocations", 1, &state).unwrap().sort_keys;
+        let second = selector().select_cached(&cache, "allocations", 1, &state).unwrap().sort_keys;
         assert!(Arc::ptr_eq(&ids, &second), "the selection must be cached");
         let mut body = stream_stubs(&Tasks::new(), state, ids, Format::Compact, PARTS);
         let mut bytes = 0;

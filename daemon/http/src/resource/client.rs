@@ -65,7 +65,7 @@ pub async fn collect_garbage(app: &App, req: ApiRequest) -> ApiResult {
 /// A change to a node's metadata; null removes a key.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct MetadataChange {
+struct MetadataUpdateRequest {
     #[serde(rename = "NodeID", alias = "NodeId", alias = "nodeID")]
     node: Option<String>,
     #[serde(rename = "Meta", alias = "meta")]
@@ -80,7 +80,7 @@ pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
     }
     req.require_put()?;
     let body = req.bytes().await?;
-    let MetadataChange { node, meta } = decode(&body)?;
+    let MetadataUpdateRequest { node, meta } = decode(&body)?;
     let node = node.unwrap_or_default();
     if let Some(remote_id) = remote_node(app, &req, &node) {
         return Box::pin(forward::to_node(app, remote_id, req, body)).await;
@@ -107,7 +107,7 @@ fn error_status(error: &MetadataError) -> StatusCode {
 }
 
 fn metadata_response(req: &ApiRequest, metadata: Metadata) -> ApiResult {
-    let Metadata { effective: merged, dynamic, configured_meta: static_meta } = metadata;
+    let Metadata { effective: merged, dynamic, configured: static_meta } = metadata;
     response::json(req, &json!({ "Dynamic": dynamic, "Meta": merged, "Static": static_meta }))
 }
 

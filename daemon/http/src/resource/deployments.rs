@@ -66,16 +66,16 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let id: DeploymentId = ids::parse(id, "deployment")?;
     let parts = super::allocations::requested_parts(&req)?;
-    let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
-        let page: Vec<_> = state
+    let (meta, stubs) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
+        let stubs: Vec<_> = state
             .allocations_by_deployment(id)
             .map(|allocation| view::allocation_stub(state, allocation, parts))
             .collect();
-        let index = page.iter().map(|allocation| allocation.modify_index).max();
-        Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
+        let index = stubs.iter().map(|allocation| allocation.modify_index).max();
+        Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
     })
     .await?;
-    response::for_read(&req, &meta, &page)
+    response::for_read(&req, &meta, &stubs)
 }
 
 /// `PUT /v1/deployment/{fail,pause,promote,…}/ID`.
@@ -103,10 +103,11 @@ pub async fn apply_action(app: &App, mut req: ApiRequest, action: &str, id: &str
         "unblock" => deployments::unblock(server, &caller, id).await?,
         "allocation-health" => {
             let request: DeploymentAllocHealthRequest = read_request_for(&mut req, id).await?;
-            let ids = |texts: &[String]| -> Result<Vec<AllocationId>, ApiError> {
+            let parse_ids = |texts: &[String]| -> Result<Vec<AllocationId>, ApiError> {
                 texts.iter().map(|text| ids::parse(text, "alloc")).collect()
             };
-            let (healthy, unhealthy) = (ids(&request.healthy_allocation_ids)?, ids(&request.unhealthy_allocation_ids)?);
+            let (healthy, unhealthy) =
+                (parse_ids(&request.healthy_allocation_ids)?, parse_ids(&request.unhealthy_allocation_ids)?);
             deployments::set_health(server, &caller, id, healthy, unhealthy).await?
         }
         _ => return Err(ApiError::unknown_path()),

@@ -170,16 +170,16 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let id: EvaluationId = ids::parse(id, "eval")?;
     let parts = super::allocations::requested_parts(&req)?;
-    let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
-        let page: Vec<_> = state
+    let (meta, stubs) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
+        let stubs: Vec<_> = state
             .allocations_by_evaluation(id)
             .map(|allocation| view::allocation_stub(state, allocation, parts))
             .collect();
-        let index = page.iter().map(|allocation| allocation.modify_index).max();
-        Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
+        let index = stubs.iter().map(|allocation| allocation.modify_index).max();
+        Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
     })
     .await?;
-    response::for_read(&req, &meta, &page)
+    response::for_read(&req, &meta, &stubs)
 }
 
 #[cfg(test)]

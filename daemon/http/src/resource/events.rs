@@ -122,7 +122,8 @@ fn is_visible(acl: &Acl, event: &Event) -> bool {
 }
 
 async fn next_line(subscription: &mut Subscription, acl: &Acl) -> (Bytes, StreamState) {
-    match tokio::time::timeout(HEARTBEAT_INTERVAL, subscription.next_where(&|event| is_visible(acl, event))).await {
+    match tokio::time::timeout(HEARTBEAT_INTERVAL, subscription.next_line_where(&|event| is_visible(acl, event))).await
+    {
         Ok(Ok(mut line)) => {
             line.push('\n');
             (Bytes::from(line), StreamState::Streaming)

@@ -176,9 +176,9 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let ExecSession { stdin, stdout, stderr, control } = session;
     let (mut to_client, from_client) = socket.split();
     let (sender, mut output) = mpsc::channel(OUTPUT_BUFFER_CHUNKS);
-    let (closed, input_is_closed) = oneshot::channel();
+    let (stdin_closed_tx, stdin_closed_rx) = oneshot::channel();
     // Input and output run concurrently, so that a command that writes while it reads cannot deadlock.
-    let mut input_task = std::pin::pin!(forward_input(from_client, stdin, &control, closed));
+    let mut input_task = std::pin::pin!(forward_input(from_client, stdin, &control, stdin_closed_tx));
     // A shell's background processes keep its terminal open, so stop reading after a grace period. Without a terminal,
     // read to the end: the output may be an archive.
     let stop_reading = async {
@@ -208,7 +208,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         sent?;
         // As in Nomad, the last frame waits until the client closes stdin. A terminal never does.
         if !has_terminal {
-            let _client_left = input_is_closed.await;
+            let _closed_or_disconnected = stdin_closed_rx.await;
         }
         Ok::<_, axum::Error>(code)
     };
@@ -284,9 +284,9 @@ async fn forward_input(
     mut from_client: SplitStream<WebSocket>,
     stdin: ExecInput,
     control: &ExecControl,
-    closed: oneshot::Sender<()>,
+    stdin_closed_tx: oneshot::Sender<()>,
 ) -> String {
-    let (mut stdin, mut closed) = (Some(stdin), Some(closed));
+    let (mut stdin, mut stdin_closed_tx) = (Some(stdin), Some(stdin_closed_tx));
     while let Some(Ok(message)) = from_client.next().await {
         let frame = match decode_frame(message) {
             Ok(Some(frame)) => frame,
@@ -307,9 +307,9 @@ async fn forward_input(
             }
         }
         if chunk.close
-            && let Some(closed) = closed.take()
+            && let Some(stdin_closed_tx) = stdin_closed_tx.take()
         {
-            let _best_effort = closed.send(());
+            let _best_effort = stdin_closed_tx.send(());
         }
     }
     String::new()

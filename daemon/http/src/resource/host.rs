@@ -82,8 +82,8 @@ fn host_data() -> Value {
         "Hosts": read_text("/etc/hosts"),
         "Environment": std::env::vars_os().map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
-            let reported = EXPOSED_VARIABLES.contains(&name.as_str());
-            let value = if reported { value.to_string_lossy().into_owned() } else { "<redacted>".to_owned() };
+            let is_exposed = EXPOSED_VARIABLES.contains(&name.as_str());
+            let value = if is_exposed { value.to_string_lossy().into_owned() } else { "<redacted>".to_owned() };
             (name, value)
         }).collect::<BTreeMap<_, _>>(),
         "Disk": disks(),

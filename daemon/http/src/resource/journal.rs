@@ -59,7 +59,7 @@ pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
         until: req.number("until")?.map(Time),
         follow: if req.flag("follow")? { FollowMode::Follow } else { FollowMode::StopAtEnd },
     };
-    let pattern = non_empty("grep").map(|text| pattern(&text)).transpose()?;
+    let pattern = non_empty("grep").map(|text| compile_pattern(&text)).transpose()?;
     let slot = READER_SLOTS.try_acquire().map_err(|_| {
         let text = format!("{MAX_READERS} requests are already reading this node's journal; try again in a moment");
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, text)
@@ -73,7 +73,7 @@ pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
     Ok(response::with_content_type("application/json", Body::from_stream(chunks.fuse())))
 }
 
-fn pattern(text: &str) -> Result<Regex, ApiError> {
+fn compile_pattern(text: &str) -> Result<Regex, ApiError> {
     if text.len() > MAX_PATTERN_BYTES {
         return Err(ApiError::bad_request(format!("the grep pattern is longer than {MAX_PATTERN_BYTES} bytes")));
     }
@@ -95,7 +95,7 @@ impl Reader {
                 false => tokio::time::timeout(Duration::ZERO, self.lines.next()).await,
             };
             match next {
-                Ok(Ok(Some(line))) if self.should_report(&line) => {
+                Ok(Ok(Some(line))) if self.should_emit(&line) => {
                     // Serializing strings and a number cannot fail.
                     drop(serde_json::to_writer(&mut chunk, &line));
                     chunk.push(b'\n');
@@ -117,7 +117,7 @@ impl Reader {
         }
     }
 
-    fn should_report(&self, line: &JournalLine) -> bool {
+    fn should_emit(&self, line: &JournalLine) -> bool {
         // Report missing lines too, because some of them might have matched.
         line.missing > 0 || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&line.text))
     }

@@ -46,7 +46,7 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
     {
         samples.extend(servers::sample(&health));
     }
-    let control = Arc::clone(&app.control);
+    let agent_handle = Arc::clone(&app.agent_handle);
     let collect_samples = move || {
         if let Some(server) = leader {
             samples.extend(jobs::sample(&server.state()));
@@ -54,11 +54,15 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
         samples
     };
     if as_text {
-        let text =
-            app.runtime.pool.run(move || control.prometheus(&collect_samples())).await.map_err(ApiError::internal)?;
+        let text = app
+            .runtime
+            .pool
+            .run(move || agent_handle.prometheus(&collect_samples()))
+            .await
+            .map_err(ApiError::internal)?;
         return Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
     }
     let summary =
-        app.runtime.pool.run(move || control.metrics(&collect_samples())).await.map_err(ApiError::internal)?;
+        app.runtime.pool.run(move || agent_handle.metrics(&collect_samples())).await.map_err(ApiError::internal)?;
     response::json(&req, &summary)
 }

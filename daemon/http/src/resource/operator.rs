@@ -55,7 +55,7 @@ pub async fn rehearsal(app: &App, mut req: ApiRequest) -> ApiResult {
     }
     req.require_get()?;
     let state = server.state();
-    response::json(&req, &json!({ "Note": state.rehearsal(), "CommandSet": state.command_set().number() }))
+    response::json(&req, &json!({ "Note": state.rehearsal_note(), "CommandSet": state.command_set().number() }))
 }
 
 /// `GET /v1/operator/raft/configuration`.
@@ -115,7 +115,7 @@ pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
         return response::for_write(&req, index, &json!({ "Index": index, "Warnings": warnings }));
     }
     req.require_get()?;
-    let (file, writer) = archive::writer(app).await?;
+    let (file, writer) = archive::create_temp_file(app).await?;
     operator::save_snapshot(server, &caller, writer.clone()).await?;
     let mut response = response::with_content_type("application/octet-stream", archive::stream(file)?);
     if let Ok(value) = HeaderValue::from_str(&writer.digest()) {
@@ -201,7 +201,7 @@ pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let server = app.server()?;
     let rows = operator::health(server, &app.caller(&req)?)?;
-    let (term, started) = (server.raft().stats().term, app.control.started_at());
+    let (term, started) = (server.raft().stats().term, app.agent_handle.started_at());
     let servers: Vec<_> = rows
         .iter()
         .map(|row| {
@@ -215,14 +215,14 @@ pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
             })
         })
         .collect();
-    let ids = |predicate: fn(&operator::ServerHealth) -> bool| -> Vec<&str> {
+    let ids_where = |predicate: fn(&operator::ServerHealth) -> bool| -> Vec<&str> {
         rows.iter().filter(|row| predicate(row)).map(|row| row.id.as_str()).collect()
     };
     let (healthy, tolerance) = cluster_health(&rows);
     let is_healthy = status::has_leader(server) && healthy;
     let body = json!({
         "Healthy": is_healthy, "FailureTolerance": tolerance, "Servers": servers,
-        "Leader": ids(|row| row.leader).first(), "Voters": ids(|row| row.voter),
+        "Leader": ids_where(|row| row.leader).first(), "Voters": ids_where(|row| row.voter),
     });
     let mut response = response::json(&req, &body)?;
     if !is_healthy {

@@ -95,13 +95,13 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
                     .extend(instance.tags);
             }
         }
-        let service = |(name, tags): (Text, BTreeSet<Text>)| ServiceRegistrationStub {
+        let to_stub = |(name, tags): (Text, BTreeSet<Text>)| ServiceRegistrationStub {
             service_name: name.to_string(),
             tags: tags.iter().map(ToString::to_string).collect(),
         };
         let stubs = namespaces.into_iter().map(|(namespace, services)| ServiceRegistrationListStub {
             namespace: namespace.to_string(),
-            services: services.into_iter().map(service).collect(),
+            services: services.into_iter().map(to_stub).collect(),
         });
         blocking::serialize_page(&req, (stubs.collect(), None))
     })

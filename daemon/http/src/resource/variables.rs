@@ -108,7 +108,7 @@ async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
     variable.path = path.into();
     require_capability(&req, &variable.namespace, path, Write)?;
     let may_read = req.authorization.acl.allows_variable(&variable.namespace, path, Read);
-    let written = match operation {
+    let outcome = match operation {
         Some("lock-acquire") => variables::acquire_lock(server, &caller, variable).await?,
         Some("lock-renew") => variables::renew_lock(server, &caller, variable).await?,
         Some(_) => variables::release_lock(server, &caller, variable).await?,
@@ -117,7 +117,7 @@ async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
         }
         None => variables::put(server, &caller, variable, check_index).await?,
     };
-    match written {
+    match outcome {
         WriteOutcome::Applied { index, variable }
             if variable.items.is_empty() || (operation.is_some() && !may_read) =>
         {

@@ -43,7 +43,7 @@ fn require_plugin(req: &ApiRequest) -> Result<(), ApiError> {
     decide(Access::Plugin(Level::Read), &Subject::default(), &req.authorization)
 }
 
-fn force(req: &ApiRequest) -> Result<Force, ApiError> {
+fn force_from_query(req: &ApiRequest) -> Result<Force, ApiError> {
     Ok(if req.flag("force")? { Force::SkipNode } else { Force::RequireNode })
 }
 

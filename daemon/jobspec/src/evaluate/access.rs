@@ -60,8 +60,8 @@ impl Evaluator<'_> {
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
         match reference.steps.split_first() {
-            Some((Step { kind: StepKind::Attribute(name), span: step }, rest)) => {
-                let value = self.local_value(name, *step)?;
+            Some((Step { kind: StepKind::Attribute(name), span: step_span }, rest)) => {
+                let value = self.local_value(name, *step_span)?;
                 self.apply_steps(value, rest, scope)
             }
             _ => {
@@ -117,10 +117,10 @@ impl Evaluator<'_> {
     }
 
     /// Discards errors from locals, so that `try` and `can` have no side effects.
-    pub fn undo_local_problems(&self, count: usize) {
+    pub fn undo_local_problems(&self, keep_count: usize) {
         let mut problems = self.local_problems.borrow_mut();
-        if problems.len() > count {
-            problems.truncate(count);
+        if problems.len() > keep_count {
+            problems.truncate(keep_count);
             if let Some(locals) = self.locals.borrow_mut().as_mut() {
                 for local in locals.values_mut().filter(|local| matches!(local.state, LocalState::Failed)) {
                     local.state = LocalState::Pending;

@@ -71,8 +71,8 @@ impl Evaluator<'_> {
     pub(super) fn iterations(
         &self,
         collection: &Expression,
-        key: Option<&Arc<str>>,
-        value: &Arc<str>,
+        key_name: Option<&Arc<str>>,
+        value_name: &Arc<str>,
         scope: &Scope<'_>,
     ) -> ParseResult<Vec<Iteration>> {
         let items = self.evaluate(collection, scope)?;
@@ -85,8 +85,8 @@ impl Evaluator<'_> {
         };
         self.charge(collection.span, 128 * pairs.len() as u64)?;
         let iterations = pairs.into_iter().map(|(item_key, item)| {
-            let mut bindings = vec![(Arc::clone(value), item)];
-            bindings.extend(key.map(|key| (Arc::clone(key), item_key)));
+            let mut bindings = vec![(Arc::clone(value_name), item)];
+            bindings.extend(key_name.map(|key_name| (Arc::clone(key_name), item_key)));
             bindings
         });
         Ok(iterations.collect())

@@ -33,9 +33,9 @@ fn hex(bytes: &[u8]) -> String {
 fn random_bytes(a: &Arguments<'_>) -> [u8; 16] {
     let mut digest = Sha256::new();
     digest.update(b"nomadd-jobspec");
-    digest.update(a.host.seed.to_le_bytes());
-    digest.update(a.host.now.unix_nanos().to_le_bytes());
-    digest.update(a.host.next_count().to_le_bytes());
+    digest.update(a.context.seed.to_le_bytes());
+    digest.update(a.context.now.unix_nanos().to_le_bytes());
+    digest.update(a.context.next_count().to_le_bytes());
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest.finalize()[..16]);
     bytes

@@ -20,7 +20,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 ];
 
 fn file_access<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
-    a.host.files.ok_or_else(|| {
+    a.context.files.ok_or_else(|| {
         "filesystem functions are disabled where the server reads the job; parse it with nomadctl".into()
     })
 }

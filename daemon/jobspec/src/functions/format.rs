@@ -186,7 +186,7 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
     };
     let truncate =
         |text: &str| verb.precision.map_or_else(|| text.to_owned(), |precision| text.chars().take(precision).collect());
-    let sign = |text: String| match (text.starts_with('-'), verb.plus, verb.space) {
+    let with_sign = |text: String| match (text.starts_with('-'), verb.plus, verb.space) {
         (false, true, _) => format!("+{text}"),
         (false, false, true) => format!(" {text}"),
         _ => text,
@@ -196,7 +196,7 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
         'v' => Ok(match value {
             Value::Null => "null".to_owned(),
             Value::Text(text) => text.to_string(),
-            Value::Number(number) => sign(format_general(number, verb.precision)),
+            Value::Number(number) => with_sign(format_general(number, verb.precision)),
             Value::Bool(bool) => bool.to_string(),
             other => encoding::to_json_string(other),
         }),
@@ -227,14 +227,14 @@ fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Opti
                 _ => "",
             };
             let minus = if integer < BigInt::from(0) { "-" } else { "" };
-            Ok(sign(format!("{minus}{prefix}{digits}")))
+            Ok(with_sign(format!("{minus}{prefix}{digits}")))
         }
-        'f' | 'F' => Ok(sign(number()?.to_fixed(verb.precision.unwrap_or(6)))),
+        'f' | 'F' => Ok(with_sign(number()?.to_fixed(verb.precision.unwrap_or(6)))),
         'e' | 'E' => {
             let text = format_scientific(number()?.to_f64(), verb.precision.unwrap_or(6));
-            Ok(sign(if letter == 'E' { text.to_uppercase() } else { text }))
+            Ok(with_sign(if letter == 'E' { text.to_uppercase() } else { text }))
         }
-        'g' | 'G' => Ok(sign(format_general(&number()?, verb.precision))),
+        'g' | 'G' => Ok(with_sign(format_general(&number()?, verb.precision))),
         _ => Err(None),
     }
 }

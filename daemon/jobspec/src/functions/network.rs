@@ -62,7 +62,7 @@ impl Cidr {
     }
 
     /// Returns the number of values that `bits` bits can hold, or `None` if that overflows, as for all of IPv6.
-    fn address_count(&self, bits: u32) -> Option<u128> {
+    fn value_count(&self, bits: u32) -> Option<u128> {
         1_u128.checked_shl(bits)
     }
 }
@@ -98,7 +98,7 @@ fn cidrsubnet(a: &Arguments<'_>) -> FunctionResult {
     let prefix = net.subnet_prefix(newbits, 1)?;
     let number = a.number(2)?;
     let number = number.to_integer().and_then(num_traits::ToPrimitive::to_u128);
-    let number = number.filter(|number| net.address_count(prefix - net.prefix_len).is_none_or(|count| *number < count));
+    let number = number.filter(|number| net.value_count(prefix - net.prefix_len).is_none_or(|count| *number < count));
     let number = number.ok_or_else(|| {
         FunctionError::Argument(2, format!("a prefix extension of {newbits} bits has no subnet with that number"))
     })?;
@@ -109,7 +109,7 @@ fn cidrsubnet(a: &Arguments<'_>) -> FunctionResult {
 fn cidrsubnets(a: &Arguments<'_>) -> FunctionResult {
     let net = Cidr::from_arguments(a)?;
     let mut next = Some(net.base);
-    let last = net.base | net.address_count(net.address_bits - net.prefix_len).map_or(u128::MAX, |count| count - 1);
+    let last = net.base | net.value_count(net.address_bits - net.prefix_len).map_or(u128::MAX, |count| count - 1);
     let mut subnets = Vec::new();
     for index in 1..a.len() {
         let newbits = a.integer(index)?;
@@ -117,7 +117,7 @@ fn cidrsubnets(a: &Arguments<'_>) -> FunctionResult {
             return Err(FunctionError::Argument(index, "must be at least one bit".to_owned()));
         }
         let prefix = net.subnet_prefix(newbits, index)?;
-        let size = net.address_count(net.address_bits - prefix).ok_or("the network is too large")?;
+        let size = net.value_count(net.address_bits - prefix).ok_or("the network is too large")?;
         // Find the next address that is aligned for a subnet of this size.
         let exhausted = || {
             FunctionError::Argument(

@@ -46,9 +46,9 @@ pub(super) fn reserve_result(a: &Arguments<'_>, bytes: u64) -> Result<(), Functi
 fn indent(a: &Arguments<'_>) -> FunctionResult {
     let (spaces, text) = (a.integer(0)?, a.text(1)?);
     let spaces = usize::try_from(spaces).map_err(|_| FunctionError::Argument(0, "must not be negative".to_owned()))?;
-    let lines = text.bytes().filter(|byte| *byte == b'\n').count();
-    reserve_result(a, (lines as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
-    if lines == 0 {
+    let newline_count = text.bytes().filter(|byte| *byte == b'\n').count();
+    reserve_result(a, (newline_count as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
+    if newline_count == 0 {
         return Ok(Value::Text(text));
     }
     Ok(Value::text(text.replace('\n', &format!("\n{}", " ".repeat(spaces)))))
@@ -114,8 +114,8 @@ fn reverse(a: &Arguments<'_>) -> FunctionResult {
 
 fn split(a: &Arguments<'_>) -> FunctionResult {
     let (separator, text) = (a.text(0)?, a.text(1)?);
-    let parts = if separator.is_empty() { text.len() } else { text.matches(&*separator).count() };
-    a.charge(64 * parts as u64)?;
+    let part_count = if separator.is_empty() { text.len() } else { text.matches(&*separator).count() };
+    a.charge(64 * part_count as u64)?;
     if separator.is_empty() {
         return Ok(list_of_texts(text.chars().map(String::from)));
     }

@@ -230,11 +230,11 @@ fn hash_and_uuid_functions() {
 fn rsadecrypt_removes_pkcs1_padding() {
     use num_bigint::BigUint;
     // Textbook RSA: pad the message, then apply the public exponent.
-    let (modulus, public, pem) = super::robustness::small_rsa_key();
+    let (modulus, public_exponent, pem) = super::robustness::small_rsa_key();
     let mut padded = vec![0, 2];
     padded.extend(std::iter::repeat_n(7, 64 - 3 - 2));
     padded.extend([0, b'h', b'i']);
-    let cipher = BigUint::from_bytes_be(&padded).modpow(&public, &modulus).to_bytes_be();
+    let cipher = BigUint::from_bytes_be(&padded).modpow(&public_exponent, &modulus).to_bytes_be();
     let cipher: Vec<u8> = std::iter::repeat_n(0, 64 - cipher.len()).chain(cipher).collect();
     let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, cipher);
     let expression = format!("rsadecrypt({text:?}, {pem:?})");

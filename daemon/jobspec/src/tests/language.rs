@@ -291,8 +291,8 @@ fn locals_can_reference_each_other_in_any_order() {
     assert!(error.contains("Circular reference between locals"), "{error}");
     let unused = "locals {\n  a = [1][2]\n}\njob \"j\" {}\n";
     assert_eq!(parse_job(unused).unwrap_err().0[0].line, 2);
-    let tried = "locals {\n  a = [1][2]\n}\njob \"j\" { name = try(local.a, \"x\") }\n";
-    assert_eq!(parse_job(tried).unwrap_err().0[0].line, 2);
+    let error_inside_try = "locals {\n  a = [1][2]\n}\njob \"j\" { name = try(local.a, \"x\") }\n";
+    assert_eq!(parse_job(error_inside_try).unwrap_err().0[0].line, 2);
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn small_files_cannot_compute_enormous_values() {
 }
 
 #[test]
-fn decoding_is_charged_before_it_allocates() {
+fn decoding_counts_against_the_budget_before_it_allocates() {
     let long = |fragment: &str| format!("join(\"\", [for a in range(1000) : \"{}\"])", fragment.repeat(4_000));
     for expression in [format!("split(\",\", {})", long(",")), format!("jsondecode(\"[${{{}}}0]\")", long("0,"))] {
         let error = eval(&expression).unwrap_err();
@@ -153,10 +153,10 @@ pub(super) fn small_rsa_key() -> (BigUint, BigUint, String) {
     let one = BigUint::from(1_u8);
     let (p, q) = ((&one << 256_u32) - 189_u32, (&one << 255_u32) - 19_u32);
     let modulus = &p * &q;
-    let public = BigUint::from(65_537_u32);
-    let private = public.modinv(&((p - 1_u32) * (q - 1_u32))).unwrap();
+    let public_exponent = BigUint::from(65_537_u32);
+    let private_exponent = public_exponent.modinv(&((p - 1_u32) * (q - 1_u32))).unwrap();
     let mut content = vec![2, 1, 0];
-    for number in [&modulus, &public, &private] {
+    for number in [&modulus, &public_exponent, &private_exponent] {
         let mut bytes = number.to_bytes_be();
         if bytes[0] >= 0x80 {
             bytes.insert(0, 0);
@@ -167,7 +167,7 @@ pub(super) fn small_rsa_key() -> (BigUint, BigUint, String) {
     let mut der = vec![0x30, 0x81, content.len() as u8];
     der.extend(content);
     let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
-    (modulus, public, format!("-----BEGIN RSA PRIVATE KEY-----\n{text}\n-----END RSA PRIVATE KEY-----\n"))
+    (modulus, public_exponent, format!("-----BEGIN RSA PRIVATE KEY-----\n{text}\n-----END RSA PRIVATE KEY-----\n"))
 }
 
 /// Returns the files to mutate: the corpus if it is available, and a few that use every feature.

@@ -30,9 +30,9 @@ pub fn annotate(diff: &mut JobDiff, annotations: Option<&PlanAnnotations>) {
         for field in group.fields.iter_mut().filter(|field| field.name == "Count") {
             annotate_count(field);
         }
-        let with_group = matches!(group.kind.as_str(), "Added" | "Deleted");
+        let group_added_or_deleted = matches!(group.kind.as_str(), "Added" | "Deleted");
         for task in &mut group.tasks {
-            annotate_task(task, with_group);
+            annotate_task(task, group_added_or_deleted);
         }
     }
 }
@@ -51,11 +51,11 @@ fn annotate_count(field: &mut FieldDiff) {
 }
 
 /// Annotates a task with the kind of update that it forces. This is coarser than `update::tasks_updated`, as in Nomad.
-fn annotate_task(task: &mut TaskDiff, with_group: bool) {
+fn annotate_task(task: &mut TaskDiff, group_added_or_deleted: bool) {
     let annotation = match task.kind.as_str() {
         "None" => return,
-        "Added" if with_group => CREATE,
-        "Deleted" if with_group => DESTROY,
+        "Added" if group_added_or_deleted => CREATE,
+        "Deleted" if group_added_or_deleted => DESTROY,
         _ if is_destructive(task) => REPLACE,
         _ => IN_PLACE,
     };

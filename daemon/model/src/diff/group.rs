@@ -151,7 +151,7 @@ pub(super) fn diff_networks(old: &[NetworkResource], new: &[NetworkResource], de
 }
 
 fn diff_network(old: Option<&NetworkResource>, new: Option<&NetworkResource>, detail: Detail) -> Option<ObjectDiff> {
-    let flat = |network: Option<&NetworkResource>| -> FlatFields {
+    let flat_fields = |network: Option<&NetworkResource>| -> FlatFields {
         let Some(network) = network else { return FlatFields::new() };
         [("Hostname", &network.hostname), ("Mode", &network.mode)]
             .map(|(name, value)| (name.to_owned(), value.clone()))
@@ -185,23 +185,23 @@ fn diff_network(old: Option<&NetworkResource>, new: Option<&NetworkResource>, de
     }
     let cni = |network: Option<&NetworkResource>| network.and_then(|network| network.cni.clone());
     objects.extend(diff_scalar_block("CNIConfig", cni(old).as_ref(), cni(new).as_ref(), &[], detail));
-    let fields = diff_fields(&flat(old), &flat(new), detail);
+    let fields = diff_fields(&flat_fields(old), &flat_fields(new), detail);
     Some(ObjectDiff { fields, name: "Network".into(), objects, kind: Kind::from_sides(old, new).into() })
 }
 
 fn diff_ports(name: &str, old: &[Port], new: &[Port], detail: Detail) -> Vec<ObjectDiff> {
     let is_dynamic = name == "Dynamic Port";
-    let flat = |port: Option<&Port>| -> FlatFields {
+    let flat_fields = |port: Option<&Port>| -> FlatFields {
         let Some(Port { host_network, ignore_collision, label, to, value }) = port else { return FlatFields::new() };
-        let mut flat: FlatFields =
+        let mut flat_fields: FlatFields =
             [("HostNetwork", host_network.clone()), ("Label", label.clone()), ("To", to.to_string())]
                 .map(|(name, value)| (name.to_owned(), value))
                 .into();
         if !is_dynamic {
-            flat.insert("IgnoreCollision".into(), ignore_collision.to_string());
-            flat.insert("Value".into(), value.to_string());
+            flat_fields.insert("IgnoreCollision".into(), ignore_collision.to_string());
+            flat_fields.insert("Value".into(), value.to_string());
         }
-        flat
+        flat_fields
     };
-    diff_set_with(old, new, |old, new| diff_flat(name, &flat(old), &flat(new), detail))
+    diff_set_with(old, new, |old, new| diff_flat(name, &flat_fields(old), &flat_fields(new), detail))
 }

@@ -59,19 +59,19 @@ fn diff_check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: De
     let header = |check: Option<&ServiceCheck>| check.map(|check| check.header.clone()).unwrap_or_default();
     let (old_header, new_header) = (header(old), header(new));
     if old_header != new_header {
-        let mut lines = Vec::new();
+        let mut header_diffs = Vec::new();
         let names: std::collections::BTreeSet<_> = old_header.keys().chain(new_header.keys()).collect();
         for name in names {
             let values_in = |header: &std::collections::BTreeMap<String, Vec<String>>| {
                 header.get(name).cloned().unwrap_or_default()
             };
-            lines.extend(diff_string_set(name, &values_in(&old_header), &values_in(&new_header), detail));
+            header_diffs.extend(diff_string_set(name, &values_in(&old_header), &values_in(&new_header), detail));
         }
         let present = |header: &std::collections::BTreeMap<String, Vec<String>>| (!header.is_empty()).then_some(());
         objects.push(ObjectDiff {
             fields: Vec::new(),
             name: "Header".into(),
-            objects: lines,
+            objects: header_diffs,
             kind: super::object::Kind::from_sides(present(&old_header).as_ref(), present(&new_header).as_ref()).into(),
         });
     }

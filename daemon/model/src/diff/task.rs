@@ -137,13 +137,13 @@ fn diff_task_objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> 
 fn diff_resources(old: Option<&Resources>, new: Option<&Resources>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
     objects.extend(group::diff_networks(
-        list_field(old, |requested| &requested.networks),
-        list_field(new, |requested| &requested.networks),
+        list_field(old, |resources| &resources.networks),
+        list_field(new, |resources| &resources.networks),
         detail,
     ));
     objects.extend(diff_set_with(
-        list_field(old, |requested| &requested.devices),
-        list_field(new, |requested| &requested.devices),
+        list_field(old, |resources| &resources.devices),
+        list_field(new, |resources| &resources.devices),
         |old, new| {
             let mut children = diff_set(
                 "Constraint",
@@ -160,7 +160,7 @@ fn diff_resources(old: Option<&Resources>, new: Option<&Resources>, detail: Deta
             diff_block("Device", old, new, &[], children, detail)
         },
     ));
-    let numa = |requested: Option<&Resources>| requested.and_then(|requested| requested.numa.clone());
+    let numa = |resources: Option<&Resources>| resources.and_then(|resources| resources.numa.clone());
     objects.extend(diff_scalar_block("NUMA", numa(old).as_ref(), numa(new).as_ref(), &[], detail));
     diff_block("Resources", old, new, &[], objects, detail)
 }

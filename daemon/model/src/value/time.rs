@@ -94,7 +94,7 @@ impl fmt::Display for Duration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0.unsigned_abs();
         let sign = if self.0 < 0 { "-" } else { "" };
-        let trimmed = |value: u64, unit: u64, digits: usize| {
+        let format_decimal = |value: u64, unit: u64, digits: usize| {
             let fraction = format!("{:0digits$}", value % unit);
             let fraction = fraction.trim_end_matches('0');
             if fraction.is_empty() { format!("{}", value / unit) } else { format!("{}.{fraction}", value / unit) }
@@ -102,11 +102,11 @@ impl fmt::Display for Duration {
         let text = match nanos {
             0 => "0s".to_owned(),
             1..=999 => format!("{sign}{nanos}ns"),
-            1_000..=999_999 => format!("{sign}{}µs", trimmed(nanos, 1_000, 3)),
-            1_000_000..=999_999_999 => format!("{sign}{}ms", trimmed(nanos, 1_000_000, 6)),
+            1_000..=999_999 => format!("{sign}{}µs", format_decimal(nanos, 1_000, 3)),
+            1_000_000..=999_999_999 => format!("{sign}{}ms", format_decimal(nanos, 1_000_000, 6)),
             _ => {
                 let (hours, minutes) = (nanos / 3_600_000_000_000, nanos / 60_000_000_000 % 60);
-                let seconds = trimmed(nanos % 60_000_000_000, 1_000_000_000, 9);
+                let seconds = format_decimal(nanos % 60_000_000_000, 1_000_000_000, 9);
                 match (hours, minutes) {
                     (0, 0) => format!("{sign}{seconds}s"),
                     (0, _) => format!("{sign}{minutes}m{seconds}s"),
@@ -183,10 +183,14 @@ impl Time {
             return "0001-01-01T00:00:00Z".to_owned();
         }
         let (seconds, nanos) = (self.0.div_euclid(NANOS_PER_SECOND), self.0.rem_euclid(NANOS_PER_SECOND));
-        let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+        let (days, second_of_day) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
         let (year, month, day) = civil_from_days(days);
-        let mut text =
-            format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60);
+        let mut text = format!(
+            "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}",
+            second_of_day / 3600,
+            second_of_day / 60 % 60,
+            second_of_day % 60
+        );
         if nanos != 0 {
             let fraction = format!("{nanos:09}");
             text.push('.');

@@ -77,14 +77,20 @@ struct Chain {
 
 impl Chain {
     fn render(&self) -> String {
-        let Self { hook, source_match, first_server_match, other_servers_match, socket_key: (kind, socket), target } =
-            self;
+        let Self {
+            hook,
+            source_match,
+            first_server_match,
+            other_servers_match,
+            socket_key: (key_type, key_expression),
+            target,
+        } = self;
         format!(
-            "set {hook}_sockets {{ type {kind}; flags dynamic,timeout; timeout 1s; size 65535; }}; \
+            "set {hook}_sockets {{ type {key_type}; flags dynamic,timeout; timeout 1s; size 65535; }}; \
              chain {hook} {{ type nat hook {hook} priority {PRIORITY}; \
-             {source_match} {first_server_match} udp dport 53 update @{hook}_sockets {{ {socket} }}; \
+             {source_match} {first_server_match} udp dport 53 update @{hook}_sockets {{ {key_expression} }}; \
              {source_match} {first_server_match} meta l4proto {{ tcp, udp }} th dport 53 dnat to {target}; \
-             {source_match} {other_servers_match} udp dport 53 {socket} @{hook}_sockets dnat to {target}; }}; "
+             {source_match} {other_servers_match} udp dport 53 {key_expression} @{hook}_sockets dnat to {target}; }}; "
         )
     }
 }

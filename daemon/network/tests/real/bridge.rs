@@ -17,8 +17,9 @@ impl Greeter {
             "import socket as s\nl=s.socket(); l.setsockopt(s.SOL_SOCKET,s.SO_REUSEADDR,1); l.bind(('', {port})); l.listen()\n\
              while True:\n  c,_=l.accept(); c.recv(9999); c.sendall(b'{greeting}'); c.close()"
         );
-        let net = format!("--net={}", namespace.display());
-        let child = std::process::Command::new("nsenter").args([&net, "python3", "-c", &script]).spawn().unwrap();
+        let netns_flag = format!("--net={}", namespace.display());
+        let child =
+            std::process::Command::new("nsenter").args([&netns_flag, "python3", "-c", &script]).spawn().unwrap();
         Self(child)
     }
 }
@@ -61,8 +62,8 @@ fn host_port_is_forwarded_and_teardown_is_complete() {
             output.contains("lo ") && output.contains("127.0.0.1/8") && output.contains(&attachment.address),
             "{output}"
         );
-        let hosts = attachment.files.iter().find(|(_, target)| target.ends_with("hosts")).unwrap();
-        let text = std::fs::read_to_string(&hosts.0).unwrap();
+        let hosts_mount = attachment.files.iter().find(|(_, target)| target.ends_with("hosts")).unwrap();
+        let text = std::fs::read_to_string(&hosts_mount.0).unwrap();
         assert!(
             text.contains(&format!("{} web", attachment.address)) && text.contains("172.26.64.1 _gateway\n"),
             "{text}"
@@ -118,8 +119,9 @@ fn namespace_cannot_reach_the_hosts_loopback() {
         let script = "import socket as s\n\
              c=s.socket(s.AF_INET, s.SOCK_DGRAM); c.setsockopt(s.SOL_SOCKET, s.SO_BINDTODEVICE, b'eth0')\n\
              for host in ('127.0.0.1', '172.26.64.1'): c.sendto(host.encode(), (host, 28084))";
-        let net = format!("--net={}", attachment.namespace.as_ref().unwrap().display());
-        let status = std::process::Command::new("nsenter").args([net.as_str(), "python3", "-c", script]).status();
+        let netns_flag = format!("--net={}", attachment.namespace.as_ref().unwrap().display());
+        let status =
+            std::process::Command::new("nsenter").args([netns_flag.as_str(), "python3", "-c", script]).status();
         assert!(status.unwrap().success());
         let mut first_packet = [0; 64];
         let (length, _) = host_listener.recv_from(&mut first_packet).unwrap();
@@ -271,8 +273,8 @@ fn custom_cni_network_is_set_up_from_its_conflist() {
         let attachment = networks.attach(&request("a-1", Mode::Cni("mine".to_owned()))).await.unwrap();
         assert!(attachment.address.starts_with("172.26.200."), "{attachment:?}");
         assert_eq!(attachment.dns.clone().unwrap().servers, Some(vec!["10.9.9.9".to_owned()]));
-        let resolver = attachment.files.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
-        assert!(std::fs::read_to_string(&resolver.0).unwrap().contains("nameserver 10.9.9.9"));
+        let resolv_conf_mount = attachment.files.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
+        assert!(std::fs::read_to_string(&resolv_conf_mount.0).unwrap().contains("nameserver 10.9.9.9"));
         networks.detach("a-1").await.unwrap();
         assert_eq!(test_host.leftovers(), CLEAN);
         let error = networks.attach(&request("a-2", Mode::Cni("other".to_owned()))).await.unwrap_err();

@@ -38,8 +38,8 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 fn plugin_failure_is_reported_and_rolled_back() {
     in_new_namespace(async |test_host: TestHost| {
         let script = r#"cat >/dev/null; [ "$CNI_COMMAND" = DEL ] && exit 0; echo '{"code":7,"msg":"no more ports","details":"28080"}'; exit 1"#;
-        let text = attach_error_with_portmap(&test_host, script, LONG_TIMEOUT).await;
-        assert!(text.contains("the CNI plugin \"portmap\" failed: no more ports: 28080"), "{text}");
+        let message = attach_error_with_portmap(&test_host, script, LONG_TIMEOUT).await;
+        assert!(message.contains("the CNI plugin \"portmap\" failed: no more ports: 28080"), "{message}");
         assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
@@ -54,8 +54,8 @@ fn hanging_invalid_or_endless_plugin_is_reported() {
             (on_add("echo '{}'"), LONG_TIMEOUT, "no address"),
             (on_add("exec cat /dev/zero"), LONG_TIMEOUT, "longer than"),
         ] {
-            let text = attach_error_with_portmap(&test_host, &script, timeout).await;
-            assert!(text.contains(expected), "{script}: {text}");
+            let message = attach_error_with_portmap(&test_host, &script, timeout).await;
+            assert!(message.contains(expected), "{script}: {message}");
             assert_eq!(test_host.leftovers(), CLEAN, "{script}");
         }
     });
@@ -67,8 +67,8 @@ fn missing_plugin_error_lists_the_search_path() {
         let mut config = test_host.config();
         config.plugin_dirs = vec!["/nowhere/cni".into()];
         let error = test_host.networks(config).attach(&request("a-1", Mode::Bridge)).await.unwrap_err();
-        let text = error_chain(&error);
-        assert!(text.contains("\"bridge\" is missing; looked for in /nowhere/cni"), "{text}");
+        let message = error_chain(&error);
+        assert!(message.contains("\"bridge\" is missing; looked for in /nowhere/cni"), "{message}");
         assert_eq!(test_host.leftovers(), CLEAN);
     });
 }
@@ -86,8 +86,8 @@ fn failed_teardown_at_startup_blocks_its_port_and_is_retried() {
 
         let new_agent = test_host.networks(config);
         let concurrent_check = async { new_agent.pending_teardowns_with_port(&BTreeSet::from([28_080])) };
-        let ((), leftovers) = tokio::join!(new_agent.remove_unused(vec!["a-1".to_owned()]), concurrent_check);
-        assert_eq!(leftovers, [("a-1".to_owned(), 28_080)]);
+        let ((), pending_teardowns) = tokio::join!(new_agent.remove_unused(vec!["a-1".to_owned()]), concurrent_check);
+        assert_eq!(pending_teardowns, [("a-1".to_owned(), 28_080)]);
         assert_eq!(test_host.leftovers(), CLEAN);
     });
 }

@@ -78,17 +78,17 @@ impl<'a> LayerCopier<'a> {
             let entry_stat = rustix::fs::statat(from, &name, AtFlags::SYMLINK_NOFOLLOW)?;
             let kind = FileType::from_raw_mode(entry_stat.st_mode);
             let existing = rustix::fs::statat(to, &name, AtFlags::SYMLINK_NOFOLLOW).ok();
-            let is_directory =
+            let existing_is_directory =
                 existing.is_some_and(|existing| FileType::from_raw_mode(existing.st_mode) == FileType::Directory);
-            if existing.is_some() && !(is_directory && kind == FileType::Directory) {
-                remove_entry(to, &name, is_directory)?;
+            if existing.is_some() && !(existing_is_directory && kind == FileType::Directory) {
+                remove_entry(to, &name, existing_is_directory)?;
             }
             self.space.record_write(space::BYTES_PER_ENTRY)?;
             let relative = path.join(OsStr::from_bytes(name.as_bytes()));
             match kind {
                 FileType::CharacterDevice if entry_stat.st_rdev == 0 => {}
                 FileType::Directory => {
-                    if !is_directory {
+                    if !existing_is_directory {
                         rustix::fs::mkdirat(to, &name, Mode::from(0o700))?;
                     }
                     self.merge(&open_dir(from, &name)?, &open_dir(to, &name)?, &relative)?;

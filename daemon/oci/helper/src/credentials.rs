@@ -199,8 +199,8 @@ mod tests {
         let hub = format!(r#"{{"auths":{{"https://index.docker.io/v1/":{{"auth":"{auth}"}}}}}}"#);
         assert_auth(&hub, "redis", basic("me", "hunter2:x"));
         assert_auth(&hub, "ghcr.io/a/b", Ok(RegistryAuth::Anonymous));
-        let task_auth = r#"{"auths":{"r.example:5000":{"username":"u","password":"p"}}}"#;
-        assert_auth(task_auth, "r.example:5000/x", basic("u", "p"));
+        let plaintext_config = r#"{"auths":{"r.example:5000":{"username":"u","password":"p"}}}"#;
+        assert_auth(plaintext_config, "r.example:5000/x", basic("u", "p"));
         assert_auth(
             r#"{"auths":{"r.example":{"auth":"hunter2"}}}"#,
             "r.example/x",

@@ -78,7 +78,7 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     let mut magic = [0; 4];
     let read = file.read_at(&mut magic, 0).map_err(Failure::from_host_error)?;
     file.seek(SeekFrom::Start(0)).map_err(Failure::from_host_error)?;
-    let compressed = match &magic[..read] {
+    let decoder = match &magic[..read] {
         [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(file)) as Box<dyn Read>,
         [0x28, 0xb5, 0x2f, 0xfd] => Box::new(
             ruzstd::decoding::StreamingDecoder::new(io::BufReader::new(file)).map_err(Failure::from_host_error)?,
@@ -94,7 +94,7 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     // Only the open descriptor is needed.
     std::fs::remove_file(&path).map_err(Failure::from_host_error)?;
     let max = limits.max_layer_bytes;
-    let written = space.check().and_then(|()| space.copy(&mut compressed.take(max + 1), &mut decompressed));
+    let written = space.check().and_then(|()| space.copy(&mut decoder.take(max + 1), &mut decompressed));
     let written = written.map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::disk_full(),
         _ => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),

@@ -153,7 +153,7 @@ impl Pull<'_> {
         if let Some(pulled_image) = self.stored_if_unchanged(&registry).await {
             return Ok(pulled_image);
         }
-        let (bytes, manifest, remote_digest) = self.fetch_manifest(&registry).await?;
+        let (manifest_bytes, manifest, remote_digest) = self.fetch_manifest(&registry).await?;
         let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
         manifest.check_layers(self.limits.max_layers).map_err(reject)?;
         let Some(config) = &manifest.config else {
@@ -169,7 +169,8 @@ impl Pull<'_> {
             }
         }
         self.report_progress(|progress| progress.layers = layers.len());
-        let pull_lease = self.store.begin_pull(self.reference, &config, &bytes).map_err(Failure::from_host_error)?;
+        let pull_lease =
+            self.store.begin_pull(self.reference, &config, &manifest_bytes).map_err(Failure::from_host_error)?;
         let missing: Vec<_> =
             layers.iter().filter(|layer| self.store.layer_metadata(&layer.digest).is_none()).collect();
         self.report_progress(|progress| {
@@ -315,26 +316,26 @@ impl Pull<'_> {
     ) -> Result<(), RegistryFailure> {
         let (mut stream, is_resumed) = registry.fetch_blob(&layer.digest, writer.received).await?;
         let mut bytes_to_skip = if is_resumed { 0 } else { writer.received };
-        while let Some(bytes) = self.with_idle_timeout(stream.next()).await? {
+        while let Some(chunk) = self.with_idle_timeout(stream.next()).await? {
             let connection_lost = |error| {
                 Failure::recoverable(format!(
                     "the connection to the registry was lost: {}",
                     nomadd_text::error_chain(&error)
                 ))
             };
-            let bytes = match bytes {
-                Ok(bytes) => bytes,
+            let chunk = match chunk {
+                Ok(chunk) => chunk,
                 Err(_) if writer.received >= layer.size => break,
                 Err(error) => return Err(connection_lost(error).into()),
             };
             self.last_activity.set(Instant::now());
-            let skip = usize::try_from(bytes_to_skip).unwrap_or(usize::MAX).min(bytes.len());
+            let skip = usize::try_from(bytes_to_skip).unwrap_or(usize::MAX).min(chunk.len());
             bytes_to_skip -= skip as u64;
-            if skip < bytes.len() {
-                writer.write(&bytes[skip..]).await?;
+            if skip < chunk.len() {
+                writer.write(&chunk[skip..]).await?;
                 *attempts = 0;
             }
-            let received = (bytes.len() - skip) as u64;
+            let received = (chunk.len() - skip) as u64;
             self.report_progress(|progress| progress.bytes_done = progress.bytes_done.saturating_add(received));
         }
         match writer.received < layer.size {

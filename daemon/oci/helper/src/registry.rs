@@ -80,12 +80,14 @@ impl Registry {
         idle_timeout: Duration,
     ) -> Result<Self, Failure> {
         let name = endpoint.name.clone();
-        let mut trust = TlsSettings::new(is_insecure(&name, &access.insecure));
+        let mut tls_settings = TlsSettings::new(is_insecure(&name, &access.insecure));
         for directory in &access.certs_dirs {
-            trust.add_directory(&directory.join(&name))?;
+            tls_settings.add_directory(&directory.join(&name))?;
         }
-        let client =
-            trust.client_builder()?.read_timeout(idle_timeout).connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
+        let client = tls_settings
+            .client_builder()?
+            .read_timeout(idle_timeout)
+            .connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
         let client = client.build().map_err(Failure::from_host_error)?;
         let mut response = client.get(&endpoint.api_url).send().await;
         // A server that sent a certificate or an alert supports TLS, so there is no fallback to plain HTTP.

@@ -21,7 +21,7 @@ const MAX_PEM_BYTES: u64 = 4 << 20;
 pub struct TlsSettings {
     /// Accepts every certificate.
     pub insecure: bool,
-    certificates: Vec<CertificateDer<'static>>,
+    extra_certificates: Vec<CertificateDer<'static>>,
     identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
@@ -39,7 +39,7 @@ impl TlsSettings {
         paths.sort();
         for path in paths {
             match path.extension().and_then(|extension| extension.to_str()) {
-                Some("crt") => self.certificates.extend(read_certificates(&path)?),
+                Some("crt") => self.extra_certificates.extend(read_certificates(&path)?),
                 Some("cert") if self.identity.is_none() => {
                     let key = path.with_extension("key");
                     let key = read_pem(&key, "private key", PrivateKeyDer::from_pem_slice)?;
@@ -53,10 +53,10 @@ impl TlsSettings {
 
     /// Returns a client builder with this TLS configuration.
     pub fn client_builder(self) -> Result<reqwest::ClientBuilder, Failure> {
-        let Self { insecure, certificates, identity } = self;
+        let Self { insecure, extra_certificates, identity } = self;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(Verifier { insecure, certificates, trusted: OnceLock::new(), algorithms });
+        let verifier = Arc::new(Verifier { insecure, extra_certificates, trusted: OnceLock::new(), algorithms });
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(Failure::from_host_error)?.dangerous().with_custom_certificate_verifier(verifier);
         let config = match identity {
@@ -96,7 +96,7 @@ fn read_pem<T>(path: &Path, item_kind: &str, parse: impl Fn(&[u8]) -> Result<T, 
 #[derive(Debug)]
 struct Verifier {
     insecure: bool,
-    certificates: Vec<CertificateDer<'static>>,
+    extra_certificates: Vec<CertificateDer<'static>>,
     /// Loaded at the first handshake, so that plain HTTP needs no CA certificates on the host.
     trusted: OnceLock<(Vec<CertificateDer<'static>>, RootCertStore)>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -116,7 +116,7 @@ impl ServerCertVerifier for Verifier {
         }
         let (trusted_certificates, roots) = self.trusted.get_or_init(|| {
             let trusted_certificates =
-                [rustls_native_certs::load_native_certs().certs, self.certificates.clone()].concat();
+                [rustls_native_certs::load_native_certs().certs, self.extra_certificates.clone()].concat();
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(trusted_certificates.iter().cloned());
             (trusted_certificates, roots)

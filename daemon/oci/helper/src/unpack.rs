@@ -133,8 +133,8 @@ impl<'a> Unpacker<'a> {
             };
         };
         create_parents(path)?;
-        if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
-            return apply_whiteout(path, hidden);
+        if let Some(hidden_name) = name.as_bytes().strip_prefix(b".wh.") {
+            return apply_whiteout(path, hidden_name);
         }
         if matches!(entry.kind, EntryKind::CharDevice | EntryKind::BlockDevice) && (entry.major, entry.minor) == (0, 0)
         {
@@ -213,7 +213,7 @@ impl<'a> Unpacker<'a> {
         for (name, value) in allowed_xattrs(entry)? {
             rustix::fs::fsetxattr(&file, &*name, value, XattrFlags::empty()).or_else(ignore_unsupported)?;
         }
-        Ok(rustix::fs::futimens(&file, &times(entry))?)
+        Ok(rustix::fs::futimens(&file, &timestamps(entry))?)
     }
 
     /// Applies owner, mode, extended attributes and timestamps to an entry that is not a regular file.
@@ -226,7 +226,7 @@ impl<'a> Unpacker<'a> {
         for (name, value) in allowed_xattrs(entry)? {
             rustix::fs::lsetxattr(path, &*name, value, XattrFlags::empty()).or_else(ignore_unsupported)?;
         }
-        let times = times(entry);
+        let times = timestamps(entry);
         if entry.kind == EntryKind::Directory {
             self.directory_times.insert(path.to_owned(), times);
             return Ok(());
@@ -346,9 +346,9 @@ fn create_parents(path: &Path) -> Result<(), EntryError> {
 
 /// Applies a whiteout. `.wh.NAME` hides `NAME` in lower layers, and `.wh..wh..opq` hides the directory's whole lower
 /// contents.
-fn apply_whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
+fn apply_whiteout(path: &Path, hidden_name: &[u8]) -> Result<(), EntryError> {
     let Some(parent_directory) = path.parent() else { return Err(EntryError::Invalid("it is the root")) };
-    match hidden {
+    match hidden_name {
         b".wh..opq" => mark_opaque(parent_directory),
         // AUFS metadata in old layers.
         other if other.starts_with(b".wh.") => Ok(()),
@@ -398,7 +398,7 @@ fn ignore_unsupported(error: rustix::io::Errno) -> rustix::io::Result<()> {
     }
 }
 
-fn times(entry: &Entry) -> Timestamps {
+fn timestamps(entry: &Entry) -> Timestamps {
     let time = Timespec { tv_sec: entry.mtime_secs, tv_nsec: entry.mtime_nanos.into() };
     Timestamps { last_access: time, last_modification: time }
 }

@@ -120,8 +120,8 @@ mod tests {
         let lease = start_pull(&store, &Reference::parse("a").unwrap(), &[first, second]);
         store.begin_layer(&first).unwrap();
         store.finish_layer(&first, 1, 1).unwrap();
-        let name = File::options().write(true).open(store.name_path(&lease.name)).unwrap();
-        name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
+        let name_file = File::options().write(true).open(store.name_path(&lease.name)).unwrap();
+        name_file.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
         // A collection during the pull updates the last use, because a killed helper cannot.
         assert_eq!(run_gc(&store, 200), 0);
         drop(lease);

@@ -68,8 +68,8 @@ impl Disk for RealDisk {
 }
 
 /// How many blocks this process can write, given those `available` to all users and all `unused` ones.
-fn usable_blocks(available: u64, unused: u64, has_reserve: bool) -> u64 {
-    if has_reserve { available.max(unused.saturating_sub(EXT4_RESERVED_BLOCKS)) } else { available }
+fn usable_blocks(available: u64, unused: u64, can_use_reserve: bool) -> u64 {
+    if can_use_reserve { available.max(unused.saturating_sub(EXT4_RESERVED_BLOCKS)) } else { available }
 }
 
 /// Whether this process is root on the host. Root in a user namespace cannot use the reserved blocks.

@@ -108,7 +108,7 @@ impl Raft {
                 self.0.space.require_space(WritePriority::Normal, now)?;
                 let stored = chunk.encode(now);
                 let stored = stored.map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
-                in_flight.push_back(self.submit(Proposal::stored(stored.into())).await?);
+                in_flight.push_back(self.submit(Proposal::from_stored(stored.into())).await?);
                 if in_flight.len() == MAX_IN_FLIGHT
                     && let Some(committed) = in_flight.next().await
                 {
@@ -145,7 +145,7 @@ impl Raft {
     async fn abort_restore(&self, restore_id: u64) {
         let stored = RestoreChunk::abort_marker(restore_id).encode(self.0.runtime.clock.now());
         if let Ok(stored) = stored
-            && let Ok(response) = self.submit(Proposal::stored(stored.into())).await
+            && let Ok(response) = self.submit(Proposal::from_stored(stored.into())).await
         {
             let _ignored = response.await;
         }

@@ -63,7 +63,7 @@ fn decode_entry_with(body: &[u8], to_bytes: impl FnOnce(&[u8]) -> bytes::Bytes) 
     let rest = body.get(ENTRY_HEADER_BYTES..).unwrap_or_default();
     let payload: Payload = match kind {
         BLANK => EntryPayload::Blank,
-        COMMAND => EntryPayload::Normal(Proposal::stored(to_bytes(rest))),
+        COMMAND => EntryPayload::Normal(Proposal::from_stored(to_bytes(rest))),
         MEMBERSHIP => {
             let stored: StoredServers = rmp_serde::from_slice(rest).map_err(|error| error.to_string())?;
             EntryPayload::Membership(stored.into_membership()?)

@@ -126,8 +126,8 @@ pub(crate) struct Segments {
     segments: VecDeque<Segment>,
     salt: u32,
     /// The offset in the newest segment at which the next batch is written.
-    end: u64,
-    reserved: u64,
+    end_offset: u64,
+    reserved_bytes: u64,
     next_batch: u64,
     vote: Option<Vote>,
     committed: Option<LogId>,
@@ -165,8 +165,8 @@ impl Segments {
             max_segment_bytes: max_segment_bytes.min(1 << 30),
             segments: VecDeque::new(),
             salt,
-            end: 0,
-            reserved: 0,
+            end_offset: 0,
+            reserved_bytes: 0,
             next_batch: 1,
             vote: None,
             committed: None,
@@ -205,15 +205,15 @@ impl Segments {
             offset: offset as u64,
             reason: reason.to_owned(),
         };
-        let location =
+        let position =
             SegmentPosition { number, is_oldest: self.segments.is_empty(), is_newest, next_batch: self.next_batch };
         let ParsedSegment { header, end, next_batch, max_index } =
-            parse_segment(&bytes, &location, contents).map_err(|(offset, reason)| damaged(offset, &reason))?;
+            parse_segment(&bytes, &position, contents).map_err(|(offset, reason)| damaged(offset, &reason))?;
         self.next_batch = next_batch;
         let mut segment = Segment { number, path: path.clone(), file, salt: header.salt, max_index };
         if is_newest {
             self.salt = header.salt;
-            self.end = end as u64;
+            self.end_offset = end as u64;
             let replaced = match self.replace_file(&segment.path, &bytes[..end]) {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     self.rewrite_in_place(&segment.path, &bytes, end)
@@ -234,21 +234,21 @@ impl Segments {
         file.sync()?;
         self.disk.rename(&temporary, path)?;
         self.disk.sync_directory(&self.directory)?;
-        self.reserved = intact.len() as u64;
+        self.reserved_bytes = intact.len() as u64;
         Ok(file)
     }
 
     /// The fallback for a full disk: rewrites the valid prefix in place and zeroes the rest.
-    fn rewrite_in_place(&mut self, path: &Path, bytes: &[u8], intact: usize) -> io::Result<Arc<dyn DiskFile>> {
+    fn rewrite_in_place(&mut self, path: &Path, bytes: &[u8], intact_len: usize) -> io::Result<Arc<dyn DiskFile>> {
         match self.disk.remove(&path.with_extension("tmp")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let file = self.disk.open(path, OpenMode::Write)?;
-        file.write_at(&bytes[..intact], 0)?;
-        file.write_at(&vec![0; bytes.len() - intact], intact as u64)?;
+        file.write_at(&bytes[..intact_len], 0)?;
+        file.write_at(&vec![0; bytes.len() - intact_len], intact_len as u64)?;
         file.sync()?;
-        self.reserved = bytes.len() as u64;
+        self.reserved_bytes = bytes.len() as u64;
         Ok(file)
     }
 
@@ -264,14 +264,14 @@ impl Segments {
         };
         let path = self.path(number);
         let file = self.replace_file(&path, &header.encode())?;
-        self.end = SEGMENT_HEADER_BYTES as u64;
+        self.end_offset = SEGMENT_HEADER_BYTES as u64;
         self.segments.push_back(Segment { number, path, file, salt: self.salt, max_index: None });
         Ok(())
     }
 
     fn start_batch(&mut self) {
         self.batch.clear();
-        if self.end == SEGMENT_HEADER_BYTES as u64 {
+        if self.end_offset == SEGMENT_HEADER_BYTES as u64 {
             if let Some(vote) = &self.vote {
                 self.batch.push(self.salt, record::VOTE, &[&record::encode_vote(vote)]);
             }
@@ -283,7 +283,7 @@ impl Segments {
 
     /// Writes and syncs changes in order, and returns the positions of the entries.
     pub(crate) fn write(&mut self, changes: &[Change]) -> io::Result<Vec<EntryPosition>> {
-        if self.end > self.max_segment_bytes {
+        if self.end_offset > self.max_segment_bytes {
             let number = self.newest_number() + 1;
             self.start_segment(number, self.last)?;
         }
@@ -302,7 +302,7 @@ impl Segments {
                     positions.push(EntryPosition {
                         segment: self.newest_number(),
                         term: stored.log_id.leader_id.term,
-                        offset: (self.end + range.start as u64) as u32,
+                        offset: (self.end_offset + range.start as u64) as u32,
                         length: range.len() as u32,
                     });
                     self.last = Some(stored.log_id);
@@ -333,16 +333,16 @@ impl Segments {
     fn flush(&mut self) -> io::Result<()> {
         let Some(segment) = self.segments.back() else { return Err(io::ErrorKind::NotFound.into()) };
         let bytes = self.batch.seal(self.salt, self.next_batch);
-        let end = self.end + bytes.len() as u64;
-        if end > self.reserved {
+        let end = self.end_offset + bytes.len() as u64;
+        if end > self.reserved_bytes {
             segment.file.reserve(end.next_multiple_of(PREALLOCATE_BYTES))?;
-            self.reserved = end.next_multiple_of(PREALLOCATE_BYTES);
+            self.reserved_bytes = end.next_multiple_of(PREALLOCATE_BYTES);
         }
-        segment.file.write_at(bytes, self.end)?;
+        segment.file.write_at(bytes, self.end_offset)?;
         segment.file.sync()?;
         metrics::counter!("nomad.raft.log.sync").increment(1);
         metrics::counter!("nomad.raft.log.write").increment(bytes.len() as u64);
-        self.end = end;
+        self.end_offset = end;
         self.next_batch += 1;
         Ok(())
     }
@@ -438,19 +438,19 @@ pub(crate) struct ParsedSegment {
 /// Parses one segment into `contents` without I/O. The error is the offset and description of the corruption.
 pub(crate) fn parse_segment(
     bytes: &[u8],
-    location: &SegmentPosition,
+    segment_position: &SegmentPosition,
     contents: &mut LogContents,
 ) -> Result<ParsedSegment, (usize, String)> {
     let damaged = |offset: usize, reason: &str| Err((offset, reason.to_owned()));
     let Some(header) = SegmentHeader::decode(bytes) else {
         return damaged(0, "its header is not that of a log segment");
     };
-    if header.number != location.number {
+    if header.number != segment_position.number {
         return damaged(0, "it is the file of another segment");
     }
     let previous = header.previous.map(|(index, term)| log_id(term, index));
-    let mut next_batch = location.next_batch;
-    if location.is_oldest {
+    let mut next_batch = segment_position.next_batch;
+    if segment_position.is_oldest {
         next_batch = header.first_batch;
         contents.previous = previous;
     } else if header.first_batch != next_batch {
@@ -472,8 +472,8 @@ pub(crate) fn parse_segment(
         }
         for record in &batch.records {
             let body = record.body(bytes);
-            let position = (location.number, record.range.start);
-            replay_record(record.kind, body, position, record.range.len(), contents)
+            let record_location = (segment_position.number, record.range.start);
+            replay_record(record.kind, body, record_location, record.range.len(), contents)
                 .map_err(|reason| (record.range.start, reason))?;
         }
         max_index = max_index.max(contents.last().map(|last| last.index));
@@ -483,7 +483,7 @@ pub(crate) fn parse_segment(
     let rest = bytes.get(batch_offset..).unwrap_or_default();
     let torn_bytes = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if torn_bytes > 0 {
-        if !location.is_newest {
+        if !segment_position.is_newest {
             return damaged(batch_offset, "a write in the middle of the log is incomplete");
         }
         if let Some(later_offset) =

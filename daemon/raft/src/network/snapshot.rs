@@ -42,7 +42,7 @@ pub(super) async fn send(
     let (file, size, checksum) = opened.map_err(|error| disk_error(&error))?;
     let name = peer.server().name;
     tracing::info!(server = %name, index = snapshot.index(), bytes = size, "sending a snapshot");
-    let chunk = |offset, data: Vec<u8>| SnapshotChunk {
+    let build_chunk = |offset, data: Vec<u8>| SnapshotChunk {
         header: peer.shared.request_header(peer.id),
         vote: (&vote).into(),
         last: wire::wire_id(snapshot.meta.last_log_id),
@@ -58,7 +58,7 @@ pub(super) async fn send(
     let mut backoff = nomadd_runtime::Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
     loop {
         let sent_bytes = data.len() as u64;
-        let request = encode(&chunk(offset, std::mem::take(&mut data)));
+        let request = encode(&build_chunk(offset, std::mem::take(&mut data)));
         let rpc_error = |source: RpcError| PeerError::Rpc { id: peer.id, name: name.clone(), source };
         let request = request.map_err(|error| SendError::from(rpc_error(error.into()).to_openraft_error()))?;
         let response: Result<SnapshotChunkResponse, PeerError> =

@@ -26,7 +26,7 @@ impl RaftNode {
         self.appended_at_snapshot = appended;
         // A snapshot that fills the disk would stop the log too, so prefer a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
-        if self.config.disk.free_bytes(&self.directory.snapshots).is_ok_and(|free| free < needed) {
+        if self.config.disk.free_bytes(&self.data_dir.snapshots).is_ok_and(|free| free < needed) {
             tracing::warn!(needed, "skipping a snapshot for lack of disk space; the log is not compacted");
             self.compacting.store(false, Ordering::SeqCst);
             return;
@@ -102,7 +102,8 @@ impl RaftNode {
         let term = self.shared.leadership.borrow().term;
         let (last_log_id, membership) = (Some(log_id(term, raft_index)), before.membership.clone());
         let applied = AppliedState { state: Arc::new(state), last_log_id, membership, restoring: false };
-        let (snapshots, applied_copy) = (Arc::clone(&self.shared.snapshots), applied.clone()); let written = self.shared.run_blocking(move || snapshots.write(&applied_copy, now)).await;
+        let (snapshots, applied_copy) = (Arc::clone(&self.shared.snapshots), applied.clone());
+        let written = self.shared.run_blocking(move || snapshots.write(&applied_copy, now)).await;
         written.map_err(|error| SnapshotError::Start(error.to_string()))??;
         let installed = self.fsm.install(applied).await;
         installed.map_err(|source| SnapshotError::Io { operation: "install the restored state", source })?;

@@ -64,7 +64,8 @@ impl RaftNode {
             if published.is_leader && !current.is_leader {
                 let elapsed =
                     metrics.last_quorum_acked.map(|acked_at| acked_at.into_inner().elapsed()).unwrap_or_default();
-                let now = Instant::now(); self.shared.record_contact(now.checked_sub(elapsed).unwrap_or(now));
+                let now = Instant::now();
+                self.shared.record_contact(now.checked_sub(elapsed).unwrap_or(now));
             }
             if changed {
                 *published = current;
@@ -134,10 +135,10 @@ impl RaftNode {
             latest_membership.membership().nodes().map(|(id, server)| (*id, server.clone())).collect();
         // A single server needs no timer ticks, so it never wakes while idle.
         core.raft.runtime_config().tick(!(is_leader && servers.len() == 1));
-        if !self.directory.was_member()
+        if !self.data_dir.was_member()
             && !core.log.is_empty()
             && core.log.last().is_some()
-            && let Err(error) = self.directory.mark_member(&*self.config.disk)
+            && let Err(error) = self.data_dir.mark_member(&*self.config.disk)
         {
             tracing::warn!(%error, "cannot write the file that marks this server as a member");
         }
@@ -160,9 +161,9 @@ impl RaftNode {
         if **self.shared.servers.load() != servers {
             // Forget discovered addresses once the membership changes, so that they do not apply again if a server
             // moves back.
-            let mut moved = BTreeMap::clone(&self.shared.discovered_addresses.load());
-            moved.retain(|id, addresses| servers.get(id) == Some(&addresses.0));
-            self.shared.discovered_addresses.store(Arc::new(moved));
+            let mut still_discovered = BTreeMap::clone(&self.shared.discovered_addresses.load());
+            still_discovered.retain(|id, addresses| servers.get(id) == Some(&addresses.0));
+            self.shared.discovered_addresses.store(Arc::new(still_discovered));
             self.shared.servers.store(Arc::new(servers));
         }
     }

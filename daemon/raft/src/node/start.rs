@@ -60,44 +60,46 @@ impl RaftNode {
         let applied_before = published.applied_count();
         let growth_notify = (Arc::clone(&self.shared.growth_notify), self.config.limits.snapshot_bytes.max(1));
         let disk = Arc::clone(&self.config.disk);
-        let (log, writer, mut opened) = Log::open(
+        let (log, writer, mut log_summary) = Log::open(
             disk,
-            &self.directory.log,
+            &self.data_dir.log,
             (salt, self.config.limits.segment_bytes),
             Arc::clone(&published),
             growth_notify,
             self.config.runtime.pool.is_inline(),
             self.synced.clone(),
         )?;
-        self.check_log(&opened)?;
+        self.check_log(&log_summary)?;
         if !is_first_start {
-            self.snapshot_missing_entries(&opened).await?;
+            self.snapshot_missing_entries(&log_summary).await?;
         }
-        self.synced.set(opened.last);
+        self.synced.set(log_summary.last);
         log.retain_after(self.shared.snapshots.oldest_index());
         log.count_appended_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
-        let last = opened.last.max(published.applied.load().last_log_id);
-        let known_membership = self.latest_membership(&opened);
+        let last = log_summary.last.max(published.applied.load().last_log_id);
+        let known_membership = self.latest_membership(&log_summary);
         if let Some((membership_override, origin)) =
-            recovery::load_override(&*self.config.disk, &self.directory, last, &known_membership)?
+            recovery::load_override(&*self.config.disk, &self.data_dir, last, &known_membership)?
         {
-            opened.memberships =
-                opened.memberships.into_iter().map(|stored| membership_override.apply_to_stored(stored)).collect();
+            log_summary.memberships =
+                log_summary.memberships.into_iter().map(|stored| membership_override.apply_to_stored(stored)).collect();
             if origin == OverrideSource::PeersFile {
-                self.recover(&membership_override).await?; } log.override_members(membership_override);
+                self.recover(&membership_override).await?;
+            }
+            log.override_membership(membership_override);
         }
-        let membership = self.latest_membership(&opened);
-        let is_fresh = opened.is_new && applied_before == 0;
+        let membership = self.latest_membership(&log_summary);
+        let is_fresh = log_summary.is_new && applied_before == 0;
         let bootstraps_alone = is_fresh && self.config.bootstrap == Bootstrap::SingleServer;
-        if is_fresh && self.directory.was_member() {
+        if is_fresh && self.data_dir.was_member() {
             if bootstraps_alone {
-                return Err(OpenError::LogLost { path: self.directory.path().to_owned() });
+                return Err(OpenError::LogLost { path: self.data_dir.path().to_owned() });
             }
             let message = format!(
                 "the log in {} is empty, but this server ({}) was a member of a cluster: its disk was lost; remove \
                  it from the cluster (operator raft remove-peer -peer-id {}), clear the directory, and let it join \
                  as a new server",
-                self.directory.path().display(),
+                self.data_dir.path().display(),
                 self.shared.local.name,
                 self.shared.id
             );
@@ -127,7 +129,7 @@ impl RaftNode {
         }
         let config = Arc::new(self.consensus_config(is_only_voter)?);
         let network = Network(Arc::clone(&self.shared));
-        let is_applied_past_log = opened.last < published.applied.load().last_log_id;
+        let is_applied_past_log = log_summary.last < published.applied.load().last_log_id;
         let (drop_guard, fsm_dropped) = mpsc::channel(1);
         let build_result =
             Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.with_drop_guard(drop_guard)).await;
@@ -164,7 +166,7 @@ impl RaftNode {
             index: *published.index.borrow(),
             snapshot_index: self.shared.snapshots.newest().map(|file| file.index()),
             replayed: published.applied_count() - applied_before,
-            torn_bytes: opened.torn_bytes,
+            torn_bytes: log_summary.torn_bytes,
         };
         self.shared.core.store(Some(Arc::clone(&core)));
         self.shared.update_election_flag();
@@ -173,11 +175,11 @@ impl RaftNode {
     }
 
     /// Applies a new `peers.json`: rewrites the snapshot with its membership, then renames the file.
-    async fn recover(&mut self, member_override: &MembershipOverride) -> Result<(), OpenError> {
+    async fn recover(&mut self, membership_override: &MembershipOverride) -> Result<(), OpenError> {
         let previous = self.shared.published.applied.load_full();
         if previous.last_log_id.is_some() {
             let applied = AppliedState {
-                membership: member_override.apply_to_stored(previous.membership.clone()),
+                membership: membership_override.apply_to_stored(previous.membership.clone()),
                 ..AppliedState::clone(&previous)
             };
             let (snapshots, applied_copy, now) =
@@ -189,36 +191,36 @@ impl RaftNode {
                 .map_err(|error| start_error(error_chain(&error)))?;
             self.fsm.install(applied).await.map_err(|error| start_error(error.to_string()))?;
         }
-        recovery::finish(&*self.config.disk, &self.directory)?;
+        recovery::finish(&*self.config.disk, &self.data_dir)?;
         tracing::warn!("replaced the Raft membership with the servers in peers.json");
         self.peers_file_applied = true;
         Ok(())
     }
 
     /// The latest membership, from the log or the applied state.
-    fn latest_membership(&self, opened: &LogSummary) -> Membership {
+    fn latest_membership(&self, log_summary: &LogSummary) -> Membership {
         let applied = self.shared.published.applied.load();
-        let newest = opened.memberships.last().filter(|stored| stored.log_id() >= applied.membership.log_id());
+        let newest = log_summary.memberships.last().filter(|stored| stored.log_id() >= applied.membership.log_id());
         newest.unwrap_or(&applied.membership).membership().clone()
     }
 
     /// Verifies that the log on disk connects to the applied state and contains everything acknowledged.
-    fn check_log(&self, opened: &LogSummary) -> Result<(), OpenError> {
+    fn check_log(&self, log_summary: &LogSummary) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load();
-        if opened.previous.is_some_and(|previous| Some(previous) > applied.last_log_id) {
+        if log_summary.previous.is_some_and(|previous| Some(previous) > applied.last_log_id) {
             return Err(OpenError::LogGap {
-                path: self.directory.snapshots.clone(),
-                first_log_index: opened.previous.map_or(0, |id| id.index + 1),
+                path: self.data_dir.snapshots.clone(),
+                first_log_index: log_summary.previous.map_or(0, |id| id.index + 1),
                 snapshot_index: applied.last_log_id.map_or(0, |id| id.index),
             });
         }
         let synced = self.synced.get();
-        if opened.last < synced { Err(self.lost_entries_error(opened.last, synced)) } else { Ok(()) }
+        if log_summary.last < synced { Err(self.lost_entries_error(log_summary.last, synced)) } else { Ok(()) }
     }
 
     fn lost_entries_error(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        OpenError::EntriesLost { log: self.directory.log.clone(), found: index(found), applied: index(acknowledged) }
+        OpenError::EntriesLost { log: self.data_dir.log.clone(), found: index(found), applied: index(acknowledged) }
     }
 
     /// Writes a snapshot if the log ends before the applied index. openraft then restarts the log after it.
@@ -226,16 +228,17 @@ impl RaftNode {
     /// This is crash-safe: nothing on disk changes until the snapshot is complete, and afterwards the old log is not
     /// needed. Votes need no repair, because a vote is granted only once it is durable, and a term's entries are
     /// accepted only after its vote is.
-    async fn snapshot_missing_entries(&self, opened: &LogSummary) -> Result<(), OpenError> {
+    async fn snapshot_missing_entries(&self, log_summary: &LogSummary) -> Result<(), OpenError> {
         let applied = self.shared.published.applied.load_full();
         let newest = self.shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
-        if opened.last >= applied.last_log_id || newest >= applied.last_log_id {
+        if log_summary.last >= applied.last_log_id || newest >= applied.last_log_id {
             return Ok(());
         }
-        let is_applied_past_log = opened.last.map_or(0, |id| id.index) < applied.last_log_id.map_or(0, |id| id.index);
+        let is_applied_past_log =
+            log_summary.last.map_or(0, |id| id.index) < applied.last_log_id.map_or(0, |id| id.index);
         // A single voter applies only what its own disk has synced, so these entries were lost.
-        if !is_applied_past_log || is_sole_voter(&self.latest_membership(opened), self.shared.id) {
-            return Err(self.lost_entries_error(opened.last, applied.last_log_id));
+        if !is_applied_past_log || is_sole_voter(&self.latest_membership(log_summary), self.shared.id) {
+            return Err(self.lost_entries_error(log_summary.last, applied.last_log_id));
         }
         if applied.restoring {
             // The missing restore chunks cannot be requested again without rolling back to the state before them.

@@ -31,7 +31,7 @@ async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
     let (mut log, _) = Segments::open(Arc::new(RealDisk::default()), &scratch.0.join("log"), 1, 1 << 20).unwrap();
     let mut stored = 7_i64.to_le_bytes().to_vec();
     rmp_serde::encode::write_named(&mut stored, "Teleport").unwrap();
-    let payload = openraft::EntryPayload::Normal(Proposal::stored(stored.into()));
+    let payload = openraft::EntryPayload::Normal(Proposal::from_stored(stored.into()));
     let entry = Entry { log_id: log_id(term, last + 1), payload };
     log.write(&[Change::Entry(record::encode_entry(&entry).unwrap())]).unwrap();
     drop(log);

@@ -45,10 +45,10 @@ enum TransferState {
 pub(super) async fn receive_chunk(
     shared: &Arc<NodeShared>,
     core: &Arc<Core>,
-    wire_request: SnapshotChunk,
+    chunk: SnapshotChunk,
 ) -> Reply<SnapshotChunkResponse> {
     let local_vote = core.raft.metrics().borrow_watched().vote;
-    let leader_vote: Vote = wire_request.vote.into();
+    let leader_vote: Vote = chunk.vote.into();
     let response = |next_offset| SnapshotChunkResponse {
         vote: (&local_vote).into(),
         next_offset,
@@ -64,22 +64,22 @@ pub(super) async fn receive_chunk(
         next_offset,
         ..SnapshotChunkResponse::default()
     };
-    if crc32c::crc32c(&wire_request.data.0) != wire_request.crc {
+    if crc32c::crc32c(&chunk.data.0) != chunk.crc {
         return failure_reply("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
-    if wire_request.size > shared.limits.max_restore_bytes {
-        let (size, max) = (Size(wire_request.size), Size(shared.limits.max_restore_bytes));
+    if chunk.size > shared.limits.max_restore_bytes {
+        let (size, max) = (Size(chunk.size), Size(shared.limits.max_restore_bytes));
         return failure_reply(format!("the snapshot is {size}, but this server accepts at most {max}"));
     }
     let mut incoming = shared.incoming_snapshot.0.lock().await;
-    let key = (wire_request.last, wire_request.size, wire_request.checksum);
+    let key = (chunk.last, chunk.size, chunk.checksum);
     let is_same_transfer = match incoming.as_ref().filter(|transfer| transfer.key == key) {
         None => false,
         // A failed transfer restarts when the leader restarts it.
         Some(transfer) => {
             !(matches!(*transfer.state.lock().await, TransferState::Failed(_))
-                && wire_request.offset == 0
-                && wire_request.data.0.is_empty())
+                && chunk.offset == 0
+                && chunk.data.0.is_empty())
         }
     };
     if !is_same_transfer {
@@ -91,7 +91,7 @@ pub(super) async fn receive_chunk(
         }
         *incoming = None;
         let free = shared.disk.free_bytes(shared.snapshots.directory()).unwrap_or(u64::MAX);
-        let needed = wire_request.size.saturating_add(shared.limits.min_free_bytes);
+        let needed = chunk.size.saturating_add(shared.limits.min_free_bytes);
         if free < needed {
             return failure_reply(format!(
                 "no space for the snapshot in {}: {} free, {} needed; free some space on that file system, then it is sent again",
@@ -110,10 +110,10 @@ pub(super) async fn receive_chunk(
         }
     }
     let Some(transfer) = incoming.as_mut() else { return Reply::Accepted(response(0)) };
-    let data = wire_request.data.0;
+    let data = chunk.data.0;
     if !data.is_empty()
-        && wire_request.offset == transfer.received_bytes
-        && transfer.received_bytes + data.len() as u64 <= wire_request.size
+        && chunk.offset == transfer.received_bytes
+        && transfer.received_bytes + data.len() as u64 <= chunk.size
     {
         let (file, offset, length) = (Arc::clone(&transfer.file), transfer.received_bytes, data.len() as u64);
         if let Err(error) = shared.run_blocking(move || file.write_at(&data, offset)).await.and_then(|written| written)
@@ -125,7 +125,7 @@ pub(super) async fn receive_chunk(
         transfer.received_bytes += length;
     }
     let mut state = transfer.state.lock().await;
-    if transfer.received_bytes == wire_request.size && matches!(*state, TransferState::Receiving) {
+    if transfer.received_bytes == chunk.size && matches!(*state, TransferState::Receiving) {
         *state = TransferState::Installing;
         let (shared, core, shared_state) = (Arc::clone(shared), Arc::clone(core), Arc::clone(&transfer.state));
         let (file, path, size) = (Arc::clone(&transfer.file), transfer.path.clone(), transfer.received_bytes);
@@ -139,7 +139,13 @@ pub(super) async fn receive_chunk(
         };
         tasks.spawn(TaskKind::Background, installing);
     }
-    let mut progress = response(transfer.received_bytes); match &*state { TransferState::Receiving | TransferState::Installing => {} TransferState::Installed => progress.installed = true, TransferState::Failed(reason) => progress.error = Some(reason.clone()), } Reply::Accepted(progress)
+    let mut progress = response(transfer.received_bytes);
+    match &*state {
+        TransferState::Receiving | TransferState::Installing => {}
+        TransferState::Installed => progress.installed = true,
+        TransferState::Failed(reason) => progress.error = Some(reason.clone()),
+    }
+    Reply::Accepted(progress)
 }
 
 async fn install(

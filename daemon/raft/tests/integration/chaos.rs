@@ -109,9 +109,8 @@ async fn acknowledged_writes_reach_every_server_despite_faults() {
         if rounds % 3 == 0 {
             // Otherwise a slow machine would complete no write between two faults.
             let before: Vec<u64> = last_acked.iter().map(|acked| acked.load(Ordering::SeqCst)).collect();
-            let made_progress = || {
-                last_acked.iter().zip(&before).all(|(acked, previous)| acked.load(Ordering::SeqCst) > *previous)
-            };
+            let made_progress =
+                || last_acked.iter().zip(&before).all(|(acked, previous)| acked.load(Ordering::SeqCst) > *previous);
             wait_until("every writer makes progress", made_progress).await;
         }
     }

@@ -174,11 +174,11 @@ async fn full_file_system_loses_no_write_and_recovers_when_space_is_freed() {
     let mut acknowledged = Vec::new();
     for round in 0..3 {
         // Fill the last block. These tests reserve no free space, so the space check does not intervene.
-        let mut filled = Vec::new();
+        let mut filler_bytes = Vec::new();
         for step in 0..13 * 256 {
-            filled.resize((step + 1) * 4096, 7);
+            filler_bytes.resize((step + 1) * 4096, 7);
         }
-        let _full = std::fs::write(&filler, &filled).unwrap_err();
+        let _full = std::fs::write(&filler, &filler_bytes).unwrap_err();
         let mut number = 0;
         let error = loop {
             let name = format!("full-{round}-{number}");
@@ -214,14 +214,14 @@ async fn corruption_in_the_middle_of_the_log_stops_the_server() {
     raft.shutdown().await;
     let file = directory.newest("log");
     let mut bytes = std::fs::read(&file).unwrap();
-    let written = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    bytes[written / 2] ^= 4;
+    let last_written_offset = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    bytes[last_written_offset / 2] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     let error = open(config(&directory)).await.unwrap_err().to_string();
     assert!(error.contains("the log is damaged in") && error.contains(&file.display().to_string()), "{error}");
     let advice = format!("move {} away", directory.0.display());
     assert!(error.contains("at byte") && error.contains(&advice) && error.contains("only server"), "{error}");
-    bytes[written / 2] ^= 4;
+    bytes[last_written_offset / 2] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     let (raft, _) = open(config(&directory)).await.unwrap();
     assert!((0..50).all(|number| has_namespace(&raft, &format!("entry-{number}"))));

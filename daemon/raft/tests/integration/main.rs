@@ -78,14 +78,14 @@ async fn watchers_wake_only_after_the_change_is_readable() {
     let directory = TempDirectory::new();
     let (raft, _) = open(config(&directory)).await.unwrap();
     let watcher = raft.watch([WatchKey::Table(Table::Namespaces)]);
-    let other = raft.watch([WatchKey::Table(Table::Nodes)]);
+    let nodes_watcher = raft.watch([WatchKey::Table(Table::Nodes)]);
     let (proposed, ()) = tokio::join!(raft.propose(upsert("seen")), async {
         watcher.changed().await;
         assert!(has_namespace(&raft, "seen"));
     });
     proposed.unwrap();
     assert!(
-        tokio::time::timeout(Duration::from_millis(20), other.changed()).await.is_err(),
+        tokio::time::timeout(Duration::from_millis(20), nodes_watcher.changed()).await.is_err(),
         "the nodes table did not change"
     );
     raft.shutdown().await;
@@ -122,7 +122,7 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
         };
     let (blocked_tx, blocked_rx) = tokio::sync::oneshot::channel();
     let (release, release_rx) = std::sync::mpsc::channel();
-    let holder = block_disk(faults, (blocked_tx, release_rx));
+    let blocker_thread = block_disk(faults, (blocked_tx, release_rx));
     blocked_rx.await.unwrap();
     let writes: Vec<_> = (0..2).map(|n| raft.propose(upsert(&format!("waits-{n}")))).collect();
     let until_busy = async {
@@ -134,7 +134,7 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
     };
     let (responses, ()) = tokio::join!(join_all(writes), until_busy);
     assert!(responses.iter().all(Result::is_ok), "{responses:?}");
-    holder.join().unwrap();
+    blocker_thread.join().unwrap();
     raft.shutdown().await;
 }
 
@@ -157,24 +157,24 @@ async fn newer_command_set_is_gated_and_halts_an_older_release() {
         matches!(error, ProposeError::CommandSetNotEnabled { enabled: CommandSet::FIRST, .. }),
         "rejected while other servers may run an older release"
     );
-    let mut before = Vec::new();
+    let mut snapshot_bytes = Vec::new();
     raft.propose(raise()).await.unwrap();
     raft.propose(rehearsal()).await.unwrap();
-    assert_eq!((raft.state().rehearsal().as_str(), raft.state().command_set()), ("n", CommandSet::NEXT));
+    assert_eq!((raft.state().rehearsal_note().as_str(), raft.state().command_set()), ("n", CommandSet::NEXT));
     let file = directory.0.join("saved");
     raft.snapshot_save(std::fs::File::create(&file).unwrap()).await.unwrap();
-    std::io::Read::read_to_end(&mut std::fs::File::open(&file).unwrap(), &mut before).unwrap();
+    std::io::Read::read_to_end(&mut std::fs::File::open(&file).unwrap(), &mut snapshot_bytes).unwrap();
     raft.shutdown().await;
 
     let text = open(config(&directory)).await.unwrap_err().to_string();
     assert!(text.contains("needs command set 3 of a newer release, and this one knows sets up to 2"), "{text}");
     let (raft, _) = open(next_release_config()).await.unwrap();
-    assert_eq!(raft.state().rehearsal().as_str(), "n", "nothing was skipped or lost");
+    assert_eq!(raft.state().rehearsal_note().as_str(), "n", "nothing was skipped or lost");
     raft.shutdown().await;
 
-    let other = TempDirectory::new();
-    let (raft, _) = open(config(&other)).await.unwrap();
-    let error = raft.snapshot_restore(std::io::Cursor::new(before)).await.unwrap_err();
+    let other_directory = TempDirectory::new();
+    let (raft, _) = open(config(&other_directory)).await.unwrap();
+    let error = raft.snapshot_restore(std::io::Cursor::new(snapshot_bytes)).await.unwrap_err();
     assert!(matches!(error, nomadd_raft::SnapshotError::UnsupportedCommandSet { .. }), "{error}");
     raft.shutdown().await;
 }

@@ -148,7 +148,7 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
-    let old = cluster.nodes[lost].raft().id();
+    let old_id = cluster.nodes[lost].raft().id();
     wait_until("its member file exists", || cluster.nodes[lost].directory.0.join("member").exists()).await;
 
     // Only the log is lost, which leaves the same id with an empty log.
@@ -165,13 +165,13 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     std::fs::remove_dir_all(&cluster.nodes[lost].directory.0).unwrap();
     cluster.start(lost).await;
     let (id, server) = (cluster.nodes[lost].raft().id(), cluster.nodes[lost].server.clone());
-    assert_ne!(id, old);
+    assert_ne!(id, old_id);
     let leader = cluster.leader().await;
     let raft = cluster.nodes[leader].raft().clone();
     let error = raft.add_learner(id, server.clone()).await.unwrap_err();
-    assert!(error.to_string().contains(&format!("operator raft remove-peer -peer-id {old}")), "{error}");
+    assert!(error.to_string().contains(&format!("operator raft remove-peer -peer-id {old_id}")), "{error}");
     assert!(cluster.nodes[lost].raft().exclusion_reason().unwrap().contains("its disk was lost"));
-    raft.remove_server(old).await.unwrap();
+    raft.remove_server(old_id).await.unwrap();
     // Nothing has to be done on the new server.
     raft.add_learner(id, server).await.unwrap();
     wait_until("the leader is in contact with the learner", || {
@@ -252,20 +252,20 @@ async fn stale_copy_from_before_other_servers_joined_is_excluded() {
     cluster.restart(0).await;
 
     // A server without a leader does not follow the stale copy.
-    let old = cluster.nodes[0].raft().clone();
+    let stale_raft = cluster.nodes[0].raft().clone();
     let (id, server) = members[1].clone();
-    let error = old.add_learner(id, server).await.unwrap_err().to_string();
+    let error = stale_raft.add_learner(id, server).await.unwrap_err().to_string();
     assert!(error.contains("old copy of its data directory"), "{error}");
     // Once the other servers have a leader, the stale copy learns that it is excluded.
     cluster.start(2).await;
-    wait_until("the server is excluded", || old.exclusion_reason().is_some() && !old.is_leader()).await;
-    let reason = old.exclusion_reason().unwrap();
+    wait_until("the server is excluded", || stale_raft.exclusion_reason().is_some() && !stale_raft.is_leader()).await;
+    let reason = stale_raft.exclusion_reason().unwrap();
     assert!(reason.contains("is an old copy"), "{reason}");
     cluster.write("without it").await;
     let has_all =
         |index: usize| ["together", "without it"].iter().all(|name| has_namespace(cluster.nodes[index].raft(), name));
     wait_until("the other servers continue", || has_all(1) && has_all(2)).await;
-    assert!(!has_namespace(&old, "without it"));
+    assert!(!has_namespace(&stale_raft, "without it"));
 }
 
 #[tokio::test(start_paused = true)]

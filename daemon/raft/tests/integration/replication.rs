@@ -22,16 +22,16 @@ async fn three_servers_bootstrap_replicate_and_keep_their_state_across_a_restart
     }
     let leader = cluster.leader().await;
     cluster.nodes[leader].raft().bootstrap(members.clone()).await.unwrap();
-    let other = cluster.nodes[leader].raft().bootstrap(members[..2].to_vec()).await;
-    assert!(other.is_err(), "a different member list is rejected");
+    let conflicting_bootstrap = cluster.nodes[leader].raft().bootstrap(members[..2].to_vec()).await;
+    assert!(conflicting_bootstrap.is_err(), "a different member list is rejected");
     for number in 0..20 {
         cluster.write(&format!("n{number}")).await;
     }
     cluster.wait_applied_everywhere("n19").await;
     let follower = (leader + 1) % 3;
     let error = cluster.nodes[follower].raft().propose(upsert("refused")).await.unwrap_err();
-    let ProposeError::NotLeader { leader: Some(result) } = &error else { panic!("{error}") };
-    assert_eq!(result.id, cluster.nodes[leader].raft().id());
+    let ProposeError::NotLeader { leader: Some(reported_leader) } = &error else { panic!("{error}") };
+    assert_eq!(reported_leader.id, cluster.nodes[leader].raft().id());
     assert!(cluster.nodes[follower].raft().read_barrier().await.is_err());
     let raft = cluster.nodes[leader].raft();
     assert_eq!(raft.read_barrier().await.unwrap(), raft.applied_index());
@@ -298,7 +298,8 @@ async fn a_snapshot_is_restored_on_every_server() {
     let rejected = cluster.nodes[follower].raft().snapshot_restore(std::fs::File::open(&path).unwrap()).await;
     assert!(rejected.unwrap_err().to_string().contains("not the leader"));
     let mut events = cluster.nodes[follower].raft().events();
-    let restored = cluster.nodes[leader].raft().snapshot_restore(std::fs::File::open(&path).unwrap()).await.unwrap();
+    let restore_index =
+        cluster.nodes[leader].raft().snapshot_restore(std::fs::File::open(&path).unwrap()).await.unwrap();
     cluster.write("after").await;
     cluster.wait_applied_everywhere("after").await;
     while !events.try_recv().expect("a follower's subscribers see the restore").state_replaced {}
@@ -312,7 +313,7 @@ async fn a_snapshot_is_restored_on_every_server() {
     cluster.write("again").await;
     cluster.wait_applied_everywhere("again").await;
     assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "kept") && !has_namespace(node.raft(), "gone")));
-    assert!(cluster.nodes.iter().all(|node| node.raft().state().min_table_index() == restored));
+    assert!(cluster.nodes.iter().all(|node| node.raft().state().min_table_index() == restore_index));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -329,23 +330,23 @@ async fn indexes_continue_above_those_of_a_restored_snapshot() {
     assert!(cluster.nodes.iter().all(|node| node.raft().applied_index() < source_index));
     // Another server may become the leader at any moment.
     let started = std::time::Instant::now();
-    let restored = loop {
+    let restore_index = loop {
         let raft = cluster.nodes[cluster.leader().await].raft();
         match raft.snapshot_restore(std::fs::File::open(&path).unwrap()).await {
             Ok(index) => break index,
             Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
         }
     };
-    assert!(restored > source_index);
+    assert!(restore_index > source_index);
     cluster.write("after").await;
-    let (barrier, written) = loop {
+    let (barrier_index, write_index) = loop {
         let raft = cluster.nodes[cluster.leader().await].raft();
         match raft.read_barrier().await {
             Ok(index) => break (index, raft.wait_for_index(index).await.namespace("after").unwrap().modify_index),
             Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
         }
     };
-    assert!(written > restored && barrier >= written);
+    assert!(write_index > restore_index && barrier_index >= write_index);
     for node_index in 0..3 {
         cluster.kill(node_index);
     }
@@ -355,8 +356,8 @@ async fn indexes_continue_above_those_of_a_restored_snapshot() {
     cluster.write("again").await;
     cluster.wait_applied_everywhere("again").await;
     for node in &cluster.nodes {
-        let state = node.raft().wait_for_index(written + 1).await;
-        assert_eq!(state.namespace("after").unwrap().modify_index, written);
-        assert!(state.namespace("again").unwrap().modify_index > written);
+        let state = node.raft().wait_for_index(write_index + 1).await;
+        assert_eq!(state.namespace("after").unwrap().modify_index, write_index);
+        assert!(state.namespace("again").unwrap().modify_index > write_index);
     }
 }

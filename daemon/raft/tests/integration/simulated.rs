@@ -114,8 +114,11 @@ async fn check_leadership_changes(raft: &Raft) {
     let mut leadership = raft.leadership();
     while leadership.changed().await.is_ok() {
         let current = leadership.borrow_and_update().clone();
-        let applied = raft.stats().last_log_term;
-        assert!(!current.is_leader || applied >= current.term, "{current:?} with entries up to term {applied}");
+        let last_log_term = raft.stats().last_log_term;
+        assert!(
+            !current.is_leader || last_log_term >= current.term,
+            "{current:?} with entries up to term {last_log_term}"
+        );
     }
 }
 
@@ -247,7 +250,7 @@ fn follower_that_lost_synced_entries_stays_stopped_with_an_error() {
         cluster.write("first").await;
         cluster.wait_applied_everywhere("first").await;
         let log = cluster.nodes[follower].directory.newest("log");
-        let earlier = std::fs::read(&log).unwrap();
+        let earlier_contents = std::fs::read(&log).unwrap();
         for number in 0..20 {
             cluster.write(&format!("n{number}")).await;
         }
@@ -256,7 +259,7 @@ fn follower_that_lost_synced_entries_stays_stopped_with_an_error() {
         faults.fail_write.store(true, Ordering::SeqCst);
         cluster.write("missed").await;
         tokio::time::sleep(Duration::from_secs(3)).await;
-        std::fs::write(&log, earlier).unwrap();
+        std::fs::write(&log, earlier_contents).unwrap();
         faults.fail_write.store(false, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_secs(30)).await;
         let raft = cluster.nodes[follower].raft();

@@ -67,12 +67,12 @@ impl tower_service::Service<http::Request<Body>> for CallService {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let Self { shared, slot, connection: used } = self.clone();
+        let Self { shared, slot, connection: used_connection } = self.clone();
         Box::pin(async move {
             let mut may_retry = true;
             loop {
                 let connection = slot.get_or_dial(&shared).await.map_err(TransportError)?;
-                *used.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
+                *used_connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
                 let mut error = match connection.sender.clone().try_send_request(request).await {
                     Ok(response) => return Ok(response),
                     Err(error) => error,
@@ -271,8 +271,8 @@ impl Connection for PooledConnection {
         match timeout(self.call_timeout(), open).await.map_err(|_| self.timeout_error())? {
             Ok(response) => Ok(Updates::from_network(SubscriptionStream {
                 stream: response.into_inner(),
-                route: service,
-                _watch: watch_permit,
+                service,
+                _watch_permit: watch_permit,
             })),
             Err(status) => Err(service.to_rpc_error(status).await),
         }
@@ -297,8 +297,8 @@ impl Connection for PooledConnection {
 #[derive(Debug)]
 pub(crate) struct SubscriptionStream {
     stream: Streaming<Bytes>,
-    route: CallService,
-    _watch: Option<tokio::sync::OwnedSemaphorePermit>,
+    service: CallService,
+    _watch_permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl SubscriptionStream {
@@ -306,7 +306,7 @@ impl SubscriptionStream {
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes, RpcError>> {
         match self.stream.message().await {
             Ok(message) => message.map(Ok),
-            Err(status) => Some(Err(self.route.to_rpc_error(status).await)),
+            Err(status) => Some(Err(self.service.to_rpc_error(status).await)),
         }
     }
 }

@@ -163,7 +163,7 @@ impl PoolSlot {
         now.duration_since(*self.last_used.lock().unwrap_or_else(PoisonError::into_inner)) >= duration
     }
 
-    fn open_connection(&self) -> Option<Arc<OpenConnection>> {
+    fn live_connection(&self) -> Option<Arc<OpenConnection>> {
         self.connection.load_full().filter(|connection| !connection.sender.is_closed())
     }
 
@@ -177,11 +177,11 @@ impl PoolSlot {
     ) -> Result<Arc<OpenConnection>, ConnectionFailure> {
         let requested_at = Instant::now();
         *self.last_used.lock().unwrap_or_else(PoisonError::into_inner) = requested_at;
-        if let Some(connection) = self.open_connection() {
+        if let Some(connection) = self.live_connection() {
             return Ok(connection);
         }
         let mut last_failure = Arc::clone(&self.dial_lock).lock_owned().await;
-        if let Some(connection) = self.open_connection() {
+        if let Some(connection) = self.live_connection() {
             return Ok(connection);
         }
         if let Some((failed_at, failure)) = &*last_failure
@@ -238,7 +238,8 @@ pub(crate) async fn connect(
 ) -> Result<Tunnel, ConnectionFailure> {
     let (sockets, limits) = (&shared.config.sockets, &shared.config.limits);
     let mut failure = ConnectionFailure::Unresolvable("the name has no address".to_owned());
-    for resolved in resolve(shared, address, lookup).await? { failure = match timeout(limits.connect_timeout, sockets.connect(resolved)).await {
+    for resolved in resolve(shared, address, lookup).await? {
+        failure = match timeout(limits.connect_timeout, sockets.connect(resolved)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => ConnectionFailure::from_connect_error(&error),
             Err(_) => ConnectionFailure::Unresponsive,

@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use super::monitored::{CloseReason, MonitoredStream, PrefixedStream, ReadTimeout};
 use super::rejection::{self, RejectionKind};
 use super::serve::Dispatcher;
-use super::sockets::{Accept, TcpAccept};
+use super::sockets::{Accept, TcpAcceptor};
 use super::{CONNECTION_WINDOW, Network, NetworkShared, TaskExecutor, UpgradeMode};
 use crate::connection::Service;
 use crate::peer::{Identity, Link, LinkEnd, Peer, Role};
@@ -55,7 +55,7 @@ const LINGER_BYTES: u64 = 256 << 10;
 impl RpcListener {
     /// Binds a TCP socket.
     pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
-        let accept = TcpAccept::bind(address).await.map_err(|source| ListenError { address, source })?;
+        let accept = TcpAcceptor::bind(address).await.map_err(|source| ListenError { address, source })?;
         Ok(Self(Box::new(accept)))
     }
     /// Uses a custom socket, as in the simulation.
@@ -134,8 +134,8 @@ impl Drop for ConnectionGuard {
 }
 
 /// Sends a peer the reason for its rejection and gives it time to read it.
-async fn reject(mut stream: Tunnel, rejection: RejectionKind, explanation: &str) {
-    if stream.write_all(&rejection::write(rejection, explanation)).await.is_ok() {
+async fn reject(mut stream: Tunnel, kind: RejectionKind, explanation: &str) {
+    if stream.write_all(&rejection::write(kind, explanation)).await.is_ok() {
         linger(stream).await;
     }
 }

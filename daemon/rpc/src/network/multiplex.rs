@@ -180,9 +180,9 @@ mod tests {
     fn truncated_or_oversized_part_ends_the_message() {
         let mut message = Vec::new();
         part(1, "a", 3).write(&mut message);
-        let first = message.len();
+        let first_part_size = message.len();
         part(2, "b", 5).write(&mut message);
-        for end in first + 1..message.len() {
+        for end in first_part_size + 1..message.len() {
             let parts: Vec<Option<Part>> = parts(Bytes::copy_from_slice(&message[..end])).collect();
             assert_eq!(parts, [Some(part(1, "a", 3)), None], "cut at {end}");
         }

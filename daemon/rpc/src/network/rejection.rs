@@ -40,7 +40,7 @@ pub(crate) fn write(kind: RejectionKind, explanation: &str) -> Vec<u8> {
 /// Parses a rejection from the first bytes of a connection.
 pub(crate) fn read(bytes: &[u8]) -> Option<(RejectionKind, String)> {
     let goaway = bytes.get(FRAME_HEADER_SIZE..)?;
-    let code = match (bytes.get(3)?, goaway.get(3)?, goaway.get(FRAME_HEADER_SIZE + 7)?) {
+    let kind = match (bytes.get(3)?, goaway.get(3)?, goaway.get(FRAME_HEADER_SIZE + 7)?) {
         (&SETTINGS, &GOAWAY, &INADEQUATE_SECURITY) => RejectionKind::Security,
         (&SETTINGS, &GOAWAY, &ENHANCE_YOUR_CALM) => RejectionKind::Busy,
         _ => return None,
@@ -48,7 +48,7 @@ pub(crate) fn read(bytes: &[u8]) -> Option<(RejectionKind, String)> {
     let length = usize::from(u16::from_be_bytes([*goaway.get(1)?, *goaway.get(2)?]));
     let payload = goaway.get(FRAME_HEADER_SIZE + 8..)?;
     let payload = payload.get(..length.saturating_sub(8).min(payload.len()))?;
-    Some((code, String::from_utf8_lossy(payload.strip_prefix(TEXT_PREFIX)?).into_owned()))
+    Some((kind, String::from_utf8_lossy(payload.strip_prefix(TEXT_PREFIX)?).into_owned()))
 }
 
 #[cfg(test)]

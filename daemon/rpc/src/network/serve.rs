@@ -237,12 +237,12 @@ impl Dispatcher {
         let semaphore = if method == Method::NodeWatch { &self.watch_permits } else { &self.stream_permits };
         let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| RpcError::Busy)?;
         let (request, budget_permit) = self.budget(&peer, Some(method)).metered(request);
-        let subscribe =
+        let handler =
             SubscribeHandler { service: Arc::clone(&self.service), peer, method, budget_permit, permit: Some(permit) };
         let mut grpc = Grpc::new(RawCodec)
             .max_decoding_message_size(method.request_limit())
             .max_encoding_message_size(MAX_MESSAGE);
-        let opened = timeout(self.shared.config.limits.call_timeout, grpc.server_streaming(subscribe, request)).await;
+        let opened = timeout(self.shared.config.limits.call_timeout, grpc.server_streaming(handler, request)).await;
         opened.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
     }
 

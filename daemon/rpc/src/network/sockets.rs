@@ -44,9 +44,9 @@ impl Sockets for Tcp {
 
 /// A real TCP listener.
 #[derive(Debug)]
-pub struct TcpAccept(TcpListener, SocketAddr);
+pub struct TcpAcceptor(TcpListener, SocketAddr);
 
-impl TcpAccept {
+impl TcpAcceptor {
     /// Binds the address.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let listener = nomadd_runtime::listen::bind(address).await?;
@@ -56,7 +56,7 @@ impl TcpAccept {
 }
 
 #[async_trait]
-impl Accept for TcpAccept {
+impl Accept for TcpAcceptor {
     async fn accept(&self) -> io::Result<(Tunnel, SocketAddr)> {
         let (stream, from) = self.0.accept().await?;
         stream.set_nodelay(true)?;

@@ -158,7 +158,7 @@ fn hint(bytes: &[u8]) -> &'static str {
     }
 }
 
-fn certificates(setting: &'static str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn read_certificates(setting: &'static str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = read_pem(setting, file)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let found = found.map_err(|source| TlsError::File { setting, file: file.to_owned(), source })?;
@@ -176,10 +176,10 @@ fn certificates(setting: &'static str, file: &Path) -> Result<Vec<CertificateDer
 impl TlsFiles {
     pub(crate) fn load(&self) -> Result<KeyMaterial, TlsError> {
         let mut roots = RootCertStore::empty();
-        for root in certificates("tls.ca_file", &self.ca)? {
+        for root in read_certificates("tls.ca_file", &self.ca)? {
             roots.add(root).map_err(|source| TlsError::InvalidRoot { file: self.ca.clone(), source })?;
         }
-        let chain = certificates("tls.cert_file", &self.cert)?;
+        let chain = read_certificates("tls.cert_file", &self.cert)?;
         let setting = "tls.key_file";
         let (pem, file) = (read_pem(setting, &self.key)?, self.key.clone());
         let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|source| match source {
@@ -201,7 +201,7 @@ mod tests {
     fn load(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, content).unwrap();
-        certificates("tls.ca_file", file.path())
+        read_certificates("tls.ca_file", file.path())
     }
 
     #[test]

@@ -26,7 +26,9 @@ pub(crate) fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 /// Classifies a certificate for an agent in `local_region`. With several roles the most privileged wins. With several
 /// regions (Nomad adds `global`) `local_region` wins.
 pub(crate) fn certificate_role(names: &[String], local_region: &str) -> CertificateRole {
-    let region_for_role = |role_name: &str| { let parse_region = |name: &String| Some(name.strip_prefix(role_name)?.strip_prefix('.')?.strip_suffix(".nomad")?.to_owned());
+    let region_for_role = |role_name: &str| {
+        let parse_region =
+            |name: &String| Some(name.strip_prefix(role_name)?.strip_prefix('.')?.strip_suffix(".nomad")?.to_owned());
         let mut regions = names.iter().filter_map(parse_region).filter(|region| !region.is_empty());
         let first = regions.next()?;
         Some(if regions.any(|region| region == local_region) { local_region.to_owned() } else { first })

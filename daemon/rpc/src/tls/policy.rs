@@ -32,10 +32,10 @@ pub fn cipher_suites() -> Vec<String> {
 
 /// The crypto provider with the allowed suites. As in Nomad, listing only TLS 1.2 suites does not restrict those of TLS
 /// 1.3.
-pub(super) fn provider(rules: &TlsPolicy) -> Arc<CryptoProvider> {
+pub(super) fn provider(policy: &TlsPolicy) -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
-    if !rules.suites.is_empty() {
-        let is_configured = |suite: &SupportedCipherSuite| rules.suites.contains(&iana_name(suite));
+    if !policy.suites.is_empty() {
+        let is_configured = |suite: &SupportedCipherSuite| policy.suites.contains(&iana_name(suite));
         let names_tls13_suite = provider.cipher_suites.iter().any(|suite| is_tls13(suite) && is_configured(suite));
         provider.cipher_suites.retain(|suite| is_configured(suite) || (is_tls13(suite) && !names_tls13_suite));
     }
@@ -44,7 +44,10 @@ pub(super) fn provider(rules: &TlsPolicy) -> Arc<CryptoProvider> {
 
 /// Checks that TLS 1.2 clients can use the key with the configured suites. The outer error means that the key is
 /// unusable.
-pub(super) fn check(files: &TlsFiles, key: &PrivateKeyDer<'static>) -> Result<Result<(), TlsError>, rustls::Error> {
+pub(super) fn check_key_matches_suites(
+    files: &TlsFiles,
+    key: &PrivateKeyDer<'static>,
+) -> Result<Result<(), TlsError>, rustls::Error> {
     let provider = provider(&files.policy);
     let kind = match provider.key_provider.load_private_key(key.clone_key())?.algorithm() {
         SignatureAlgorithm::RSA => "RSA",

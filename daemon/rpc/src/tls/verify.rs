@@ -11,7 +11,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 /// Verifies servers.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
-    chain: Arc<WebPkiServerVerifier>,
+    inner: Arc<WebPkiServerVerifier>,
     check_name: bool,
 }
 
@@ -21,7 +21,7 @@ impl ServerVerifier {
         provider: Arc<CryptoProvider>,
         check_name: bool,
     ) -> Result<Self, VerifierBuilderError> {
-        Ok(Self { chain: WebPkiServerVerifier::builder_with_provider(roots, provider).build()?, check_name })
+        Ok(Self { inner: WebPkiServerVerifier::builder_with_provider(roots, provider).build()?, check_name })
     }
 }
 
@@ -34,7 +34,7 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+        match self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             // rustls checks the name last, so the chain is already verified.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -48,7 +48,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, cert, dss)
+        self.inner.verify_tls12_signature(message, cert, dss)
     }
     fn verify_tls13_signature(
         &self,
@@ -56,9 +56,9 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, cert, dss)
+        self.inner.verify_tls13_signature(message, cert, dss)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

@@ -111,7 +111,9 @@ pub struct EchoServer {
 fn with_long_timeouts(mut config: NetworkConfig) -> NetworkConfig {
     let defaults = Limits::default();
     let Limits { read_timeout, handshake_timeout, .. } = &mut config.limits;
-    for (limit, default_limit) in [(read_timeout, defaults.read_timeout), (handshake_timeout, defaults.handshake_timeout)] {
+    for (limit, default_limit) in
+        [(read_timeout, defaults.read_timeout), (handshake_timeout, defaults.handshake_timeout)]
+    {
         if *limit == default_limit {
             *limit = Duration::from_secs(60);
         }

@@ -23,34 +23,38 @@ async fn source_port(listener: &EchoServer, connection: &dyn Connection) -> u16 
 
 #[tokio::test]
 async fn reload_affects_new_connections_and_closes_old_ones_only_when_their_ca_is_removed() {
-    let (old, new) = (Ca::new(), Ca::new());
-    let (server, client) = (old.server(), old.client());
+    let (old_ca, new_ca) = (Ca::new(), Ca::new());
+    let (server, client) = (old_ca.server(), old_ca.client());
     let listener = EchoServer::start(NetworkConfig::with_tls("global", server.clone())).await;
     let network = dialer(NetworkConfig::with_tls("global", client.clone()));
     let existing = network.connection(&listener.address.to_string(), TrafficClass::Calls);
-    let first = source_port(&listener, &*existing).await;
+    let first_port = source_port(&listener, &*existing).await;
 
     // Both CAs are trusted, and the certificates come from the new one.
-    let both = [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat();
-    replace(&server, &new.server());
-    replace(&client, &new.client());
-    std::fs::write(&server.ca, both).unwrap();
+    let both_cas = [&old_ca, &new_ca].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat();
+    replace(&server, &new_ca.server());
+    replace(&client, &new_ca.client());
+    std::fs::write(&server.ca, both_cas).unwrap();
     listener.network.reload(&server).unwrap();
-    assert_eq!(source_port(&listener, &*existing).await, first, "an old connection broke");
+    assert_eq!(source_port(&listener, &*existing).await, first_port, "an old connection broke");
     let fresh = network.connection(&listener.address.to_string(), TrafficClass::Bulk);
     let error = echo_call(&*fresh).await.unwrap_err();
     assert!(error.to_string().contains("issued by another CA"), "{error}");
     network.reload(&client).unwrap();
     assert!(echo_call(&*fresh).await.is_ok());
-    assert_eq!(source_port(&listener, &*existing).await, first, "an old connection broke");
+    assert_eq!(source_port(&listener, &*existing).await, first_port, "an old connection broke");
 
     // Peers authenticated by the old CA must reconnect, on both the listening and the dialing side.
-    std::fs::copy(new.path("ca.pem"), &server.ca).unwrap();
+    std::fs::copy(new_ca.path("ca.pem"), &server.ca).unwrap();
     listener.network.reload(&server).unwrap();
-    let second = source_port(&listener, &*existing).await;
-    assert_ne!(second, first, "a caller stayed connected after its CA was removed");
+    let second_port = source_port(&listener, &*existing).await;
+    assert_ne!(second_port, first_port, "a caller stayed connected after its CA was removed");
     network.reload(&client).unwrap();
-    assert_ne!(source_port(&listener, &*existing).await, second, "a server stayed connected after its CA was removed");
+    assert_ne!(
+        source_port(&listener, &*existing).await,
+        second_port,
+        "a server stayed connected after its CA was removed"
+    );
 }
 
 fn agent_config(role: Role, files: TlsFiles) -> NetworkConfig {
@@ -59,14 +63,14 @@ fn agent_config(role: Role, files: TlsFiles) -> NetworkConfig {
 
 #[tokio::test]
 async fn reload_rejects_a_certificate_that_peers_would_reject() {
-    let (ca, other) = (Ca::new(), Ca::new());
+    let (ca, other_ca) = (Ca::new(), Ca::new());
     let listener = EchoServer::start(agent_config(Role::Server, ca.server())).await;
     let client = dialer(agent_config(Role::Client, ca.client()));
     let foreign = |files: TlsFiles| TlsFiles { ca: ca.path("ca.pem"), ..files };
     let unknown_issuer = "was issued by none of the CAs in tls.ca_file";
     for (network, files, explanation) in [
-        (&listener.network, foreign(other.server()), unknown_issuer),
-        (&client, foreign(other.client()), unknown_issuer),
+        (&listener.network, foreign(other_ca.server()), unknown_issuer),
+        (&client, foreign(other_ca.client()), unknown_issuer),
         (&listener.network, ca.issue_until(&["server.global.nomad"], 2020), "expired at 2020-01-01T00:00:00Z"),
         (&client, ca.issue_until(&["client.global.nomad"], 2020), "expired at 2020-01-01T00:00:00Z"),
         (&listener.network, ca.client(), "is for client.global.nomad, localhost, not for server.global.nomad"),
@@ -87,7 +91,7 @@ async fn reload_rejects_a_certificate_that_peers_would_reject() {
         dialer(NetworkConfig { verify_server_hostname: false, ..agent_config(Role::Server, ca.server()) });
     without_name_check.reload(&ca.issue(&["web.example"])).unwrap();
     for files in
-        [foreign(other.server()), ca.client(), ca.issue(&["server.west.nomad"]), ca.issue(&["cli.global.nomad"])]
+        [foreign(other_ca.server()), ca.client(), ca.issue(&["server.west.nomad"]), ca.issue(&["cli.global.nomad"])]
     {
         assert!(without_name_check.reload(&files).is_err(), "{files:?}");
     }
@@ -95,9 +99,9 @@ async fn reload_rejects_a_certificate_that_peers_would_reject() {
 
 #[tokio::test]
 async fn rejected_certificate_can_be_replaced_by_another_rejected_one() {
-    let (ca, other) = (Ca::new(), Ca::new());
+    let (ca, other_ca) = (Ca::new(), Ca::new());
     // Like a single server that needs the certificate only for HTTPS.
-    let foreign = || TlsFiles { ca: ca.path("ca.pem"), ..other.server() };
+    let foreign = || TlsFiles { ca: ca.path("ca.pem"), ..other_ca.server() };
     let network = dialer(agent_config(Role::Server, foreign()));
     network.reload(&foreign()).unwrap();
     network.reload(&ca.server()).unwrap();
@@ -106,13 +110,17 @@ async fn rejected_certificate_can_be_replaced_by_another_rejected_one() {
 
 #[tokio::test]
 async fn every_step_of_a_ca_rotation_is_accepted() {
-    let (old, new) = (Ca::new(), Ca::new());
-    let both = old.path("both.pem");
-    std::fs::write(&both, [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat()).unwrap();
-    let network = dialer(agent_config(Role::Server, old.server()));
-    network.reload(&TlsFiles { ca: both.clone(), ..old.server() }).unwrap();
-    network.reload(&TlsFiles { ca: both, ..new.server() }).unwrap();
-    network.reload(&new.server()).unwrap();
+    let (old_ca, new_ca) = (Ca::new(), Ca::new());
+    let both_cas = old_ca.path("both.pem");
+    std::fs::write(
+        &both_cas,
+        [&old_ca, &new_ca].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat(),
+    )
+    .unwrap();
+    let network = dialer(agent_config(Role::Server, old_ca.server()));
+    network.reload(&TlsFiles { ca: both_cas.clone(), ..old_ca.server() }).unwrap();
+    network.reload(&TlsFiles { ca: both_cas, ..new_ca.server() }).unwrap();
+    network.reload(&new_ca.server()).unwrap();
 }
 
 #[tokio::test]
@@ -257,16 +265,16 @@ async fn https_verifies_client_certificates_if_configured_and_reloads() {
     let with_client_auth = Https::new(&server, HttpsClientAuth::Required).unwrap();
     assert!(!https_accepts(&with_client_auth, &server, None).await);
     assert!(https_accepts(&with_client_auth, &server, Some(&cli)).await);
-    let other = Ca::new();
-    assert!(!https_accepts(&with_client_auth, &server, Some(&other.client())).await);
-    no_client_auth.reload(&other.server()).unwrap();
+    let other_ca = Ca::new();
+    assert!(!https_accepts(&with_client_auth, &server, Some(&other_ca.client())).await);
+    no_client_auth.reload(&other_ca.server()).unwrap();
     assert!(!https_accepts(&no_client_auth, &server, None).await);
-    assert!(https_accepts(&no_client_auth, &other.server(), None).await);
+    assert!(https_accepts(&no_client_auth, &other_ca.server(), None).await);
     // A client that presented a certificate is disconnected when its CA is removed.
     let [anonymous, authenticated] = [&no_client_auth, &with_client_auth].map(|https| https.config().1);
     no_client_auth.reload(&server).unwrap();
     with_client_auth.reload(&server).unwrap();
     assert!(!anonymous.is_revoked() && !authenticated.is_revoked());
-    with_client_auth.reload(&other.server()).unwrap();
+    with_client_auth.reload(&other_ca.server()).unwrap();
     authenticated.revoked().await;
 }

@@ -100,8 +100,8 @@ async fn calls_beyond_the_limit_fail_as_busy() {
     let config = |limits| NetworkConfig { limits, ..NetworkConfig::plaintext("global") };
     let listener = EchoServer::start(config(limits(1024, 3))).await;
     // The listener's bound, then the dialer's.
-    for dialer_config in [limits(1024, 0), limits(3, 0)] {
-        let connection = dial(config(dialer_config), listener.address);
+    for dialer_limits in [limits(1024, 0), limits(3, 0)] {
+        let connection = dial(config(dialer_limits), listener.address);
         let slow = || connection.call(Method::NodeEvents, Vec::new());
         let fourth = async {
             while !matches!(echo_call(&*connection).await, Err(RpcError::Busy)) {

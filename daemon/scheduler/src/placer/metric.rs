@@ -16,7 +16,7 @@ const TOP_SCORES: usize = 5;
 
 impl PlacementRun<'_, '_> {
     /// The scores of a row before the placement is charged to it.
-    pub fn score_breakdown(&self, placer: &Placer<'_>, row: u32, penalties: &[u32]) -> NodeScoreMeta {
+    pub fn score_breakdown(&self, placer: &Placer<'_>, row: u32, penalized_rows: &[u32]) -> NodeScoreMeta {
         let mut scores = BTreeMap::new();
         let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {
             return NodeScoreMeta::default();
@@ -27,7 +27,7 @@ impl PlacementRun<'_, '_> {
         scores.insert("binpack".to_owned(), applied_scores[0]);
         let collisions = count_at(&self.group_count, row);
         let anti_affinity = if collisions > 0 { binpack::anti_affinity(collisions, self.ask.group.count) } else { 0.0 };
-        let penalty = if penalties.contains(&row) { -1.0 } else { 0.0 };
+        let penalty = if penalized_rows.contains(&row) { -1.0 } else { 0.0 };
         let affinity = self.affinity.get(row as usize).copied().unwrap_or(0.0);
         for (name, score, applies) in [
             ("job-anti-affinity", anti_affinity, collisions > 0),
@@ -103,8 +103,8 @@ impl PlacementRun<'_, '_> {
     /// lack can appear without changing their class.
     pub fn class_eligibility(&self, placer: &Placer<'_>) -> BTreeMap<String, bool> {
         let mut eligibility = BTreeMap::new();
-        for (class, ready) in placer.fleet.classes().iter().zip(&placer.ready_nodes.by_class) {
-            if *ready > 0 {
+        for (class, ready_count) in placer.fleet.classes().iter().zip(&placer.ready_nodes.by_class) {
+            if *ready_count > 0 {
                 let eligible = feasible::check_stable_class_rules(self.ask, &class.sample).is_ok();
                 *eligibility.entry(class.computed.to_string()).or_insert(false) |= eligible;
             }

@@ -100,7 +100,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             if same_group {
                 adjust_count(&mut self.group_count, row, 1);
                 let tuple = self.index.spreads.tuple(node);
-                self.index.spreads.count(tuple, 1);
+                self.index.spreads.adjust_count(tuple, 1);
             }
             self.properties.update_count(node, same_group, true);
         }
@@ -159,11 +159,13 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             set_at(&mut self.spread_tuples, row_number, tuple);
             set_at(&mut self.affinity, row_number, affinity);
             self.set_status(placer, row_number, CANDIDATE);
-            let mut cache_slot = score_cache.as_mut()
+            let mut cache_slot = score_cache
+                .as_mut()
                 .and_then(|score_cache| score_cache.scores.get_mut(position))
                 .filter(|_| !row_flags.is_changed());
             // The cache holds scores only for nodes that fit, and does not cover `distinct_hosts`.
-            let cached = cache_slot.as_deref()
+            let cached = cache_slot
+                .as_deref()
                 .copied()
                 .filter(|binpack_score| !binpack_score.is_nan() && ask.distinct_hosts.is_none());
             let binpack_score = match cached {
@@ -340,28 +342,28 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             return Some(choice);
         }
         let mut skipped: Vec<Entry> = Vec::new();
-        let mut penalised: Option<(Entry, f64)> = None;
+        let mut penalized: Option<(Entry, f64)> = None;
         let mut chosen = None;
         while let Some(entry) = self.index.pop() {
             let score = self.index.final_score(&entry);
             if request.penalized_rows.contains(&entry.row) {
                 let score = self.penalized_score(&entry);
-                match &mut penalised {
-                    Some((penalised_entry, best)) if *best < score => {
-                        skipped.push(std::mem::replace(penalised_entry, entry));
+                match &mut penalized {
+                    Some((penalized_entry, best)) if *best < score => {
+                        skipped.push(std::mem::replace(penalized_entry, entry));
                         *best = score;
                     }
                     Some(_) => skipped.push(entry),
-                    None => penalised = Some((entry, score)),
+                    None => penalized = Some((entry, score)),
                 }
                 continue;
             }
             // A penalized node still wins if its score after the penalty is higher.
-            if let Some((penalised_entry, best)) = penalised.take_if(|(_, best)| *best > score)
-                && let Some(resources) = self.verify(placer, penalised_entry.row, request)
+            if let Some((penalized_entry, best)) = penalized.take_if(|(_, best)| *best > score)
+                && let Some(resources) = self.verify(placer, penalized_entry.row, request)
             {
                 skipped.push(entry);
-                chosen = Some((penalised_entry, best, resources));
+                chosen = Some((penalized_entry, best, resources));
                 break;
             }
             if let Some(resources) = self.verify(placer, entry.row, request) {
@@ -370,13 +372,13 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             }
         }
         if chosen.is_none()
-            && let Some((penalised_entry, best)) = penalised.take()
-            && let Some(resources) = self.verify(placer, penalised_entry.row, request)
+            && let Some((penalized_entry, best)) = penalized.take()
+            && let Some(resources) = self.verify(placer, penalized_entry.row, request)
         {
-            chosen = Some((penalised_entry, best, resources));
+            chosen = Some((penalized_entry, best, resources));
         }
         let cost = self.index.last_cost();
-        skipped.extend(penalised.map(|(entry, _)| entry));
+        skipped.extend(penalized.map(|(entry, _)| entry));
         for entry in skipped {
             self.index.put_back(entry);
         }
@@ -431,7 +433,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
 
     /// The reason that a node cannot provide the volumes of the allocation with this index.
     fn volume_obstacle(&mut self, placer: &Placer<'_>, node: &Node, index: u64) -> Option<String> {
-        let (state, ask, planned) = (placer.state, self.ask, &placer.changes);
+        let (state, ask, planned) = (placer.state, self.ask, &placer.planned_volumes);
         if ask.group.volumes.is_empty() {
             return None;
         }
@@ -472,7 +474,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         };
         placer.fleet.add_usage(row, amount, 1);
         if let Some(node) = placer.fleet.node(row).filter(|_| !self.ask.group.volumes.is_empty()) {
-            placer.changes.add(self.ask, node.id, choice.index);
+            placer.planned_volumes.add(self.ask, node.id, choice.index);
             self.volume_needs = None;
         }
         if self.ask.distinct_hosts == Some(Scope::Job) || !self.properties.is_empty() {

@@ -88,8 +88,8 @@ pub fn preemption(priorities: impl Iterator<Item = i64>) -> f64 {
         highest = highest.max(priority);
         sum += priority;
     }
-    let net = highest as f64 + if highest > 0 { sum as f64 / highest as f64 } else { 0.0 };
-    1.0 / (1.0 + (0.0048 * (net - 2048.0)).exp())
+    let net_priority = highest as f64 + if highest > 0 { sum as f64 / highest as f64 } else { 0.0 };
+    1.0 / (1.0 + (0.0048 * (net_priority - 2048.0)).exp())
 }
 
 #[cfg(test)]

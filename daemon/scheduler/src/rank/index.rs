@@ -288,7 +288,7 @@ impl Index {
         if self.spreads.is_empty() {
             return;
         }
-        self.spreads.count(tuple, delta);
+        self.spreads.adjust_count(tuple, delta);
         match self.spreads.refresh(tuple) {
             None => self.refresh_final_scores(),
             Some(tuples) => {

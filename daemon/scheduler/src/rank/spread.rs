@@ -37,12 +37,12 @@ pub struct Spreads {
     blocks: Vec<Block>,
     /// Values of each tuple, one per block.
     tuples: Vec<Vec<u32>>,
-    ids: HashMap<Vec<u32>, u32>,
+    tuple_ids: HashMap<Vec<u32>, u32>,
     /// The score of each tuple.
     boosts: Vec<f64>,
     /// Whether one more allocation would exceed the target of one of the tuple's values.
     full: Vec<bool>,
-    count: f64,
+    group_count: f64,
     lowest_boost: f64,
     /// The minimum and maximum count of each even spread when `boosts` was computed.
     bounds: Vec<(i64, i64)>,
@@ -70,10 +70,10 @@ impl Spreads {
             bounds: vec![(0, 0); blocks.len()],
             blocks,
             tuples: Vec::new(),
-            ids: HashMap::new(),
+            tuple_ids: HashMap::new(),
             boosts: Vec::new(),
             full: Vec::new(),
-            count: count as f64,
+            group_count: count as f64,
             lowest_boost: -1.0,
             scratch: Vec::new(),
         };
@@ -116,20 +116,20 @@ impl Spreads {
             };
             values.push(value);
         }
-        let next = self.tuples.len() as u32;
-        let tuple = match self.ids.get(&values) {
+        let new_tuple = self.tuples.len() as u32;
+        let tuple = match self.tuple_ids.get(&values) {
             Some(existing) => *existing,
             None => {
                 for (block, value) in self.blocks.iter_mut().zip(&values) {
                     if let Some(tuples) = block.tuples.get_mut(*value as usize) {
-                        tuples.push(next);
+                        tuples.push(new_tuple);
                     }
                 }
-                self.ids.insert(values.clone(), next);
+                self.tuple_ids.insert(values.clone(), new_tuple);
                 self.tuples.push(values.clone());
                 self.boosts.push(0.0);
                 self.full.push(false);
-                next
+                new_tuple
             }
         };
         self.scratch = values;
@@ -142,11 +142,11 @@ impl Spreads {
     }
 
     /// Adds (`delta` = 1) or removes (-1) an allocation on a node of this tuple. Scores are stale until `refresh`.
-    pub fn count(&mut self, tuple: u32, delta: i64) {
+    pub fn adjust_count(&mut self, tuple: u32, delta: i64) {
         let Some(values) = self.tuples.get(tuple as usize) else { return };
         for (block, value) in self.blocks.iter_mut().zip(values) {
-            if let Some(pool) = block.counter_index.get(*value as usize)
-                && let Some(used) = block.used.get_mut(*pool as usize)
+            if let Some(counter_index) = block.counter_index.get(*value as usize)
+                && let Some(used) = block.used.get_mut(*counter_index as usize)
             {
                 *used = (*used + delta).max(0);
             }
@@ -179,8 +179,8 @@ impl Spreads {
         let lowest = self.lowest_boost;
         let bounds_changed =
             self.blocks.iter().zip(&self.bounds).any(|(block, bounds)| !block.has_targets && block.bounds() != *bounds);
-        let pooled = self.blocks.iter().any(|block| block.implicit_target.is_some());
-        if bounds_changed || pooled {
+        let has_implicit_target = self.blocks.iter().any(|block| block.implicit_target.is_some());
+        if bounds_changed || has_implicit_target {
             self.refresh_all();
             return None;
         }
@@ -207,7 +207,7 @@ impl Spreads {
         for ((block, value), bounds) in self.blocks.iter().zip(values).zip(&self.bounds) {
             sum += block.contribution(*value, *bounds, &mut self.lowest_boost);
         }
-        let full = self.blocks.iter().zip(values).any(|(block, value)| block.is_full(*value, self.count));
+        let full = self.blocks.iter().zip(values).any(|(block, value)| block.is_full(*value, self.group_count));
         if let (Some(slot), Some(is_full_slot)) = (self.boosts.get_mut(tuple), self.full.get_mut(tuple)) {
             (*slot, *is_full_slot) = (sum, full);
         }
@@ -219,22 +219,23 @@ impl Block {
         let id = self.used.len() as u32;
         self.values.insert(value.to_owned(), id);
         // Values without a target fall under the implicit target, which counts them together.
-        let pooled = desired.is_none() && self.implicit_target.is_some();
-        let pool_id = if pooled { (0..id).find(|other| self.is_pooled(*other)) } else { None };
-        self.counter_index.push(pool_id.unwrap_or(id));
-        self.desired.push(if pooled { None } else { desired });
+        let uses_implicit_target = desired.is_none() && self.implicit_target.is_some();
+        let shared_counter_index =
+            if uses_implicit_target { (0..id).find(|other| self.uses_implicit_target(*other)) } else { None };
+        self.counter_index.push(shared_counter_index.unwrap_or(id));
+        self.desired.push(if uses_implicit_target { None } else { desired });
         self.used.push(0);
         self.tuples.push(Vec::new());
         id
     }
 
-    fn is_pooled(&self, value: u32) -> bool {
+    fn uses_implicit_target(&self, value: u32) -> bool {
         self.implicit_target.is_some() && self.desired.get(value as usize).is_some_and(Option::is_none)
     }
 
     fn used(&self, value: u32) -> i64 {
-        let pool = self.counter_index.get(value as usize).copied().unwrap_or(value);
-        self.used.get(pool as usize).copied().unwrap_or(0)
+        let counter_index = self.counter_index.get(value as usize).copied().unwrap_or(value);
+        self.used.get(counter_index as usize).copied().unwrap_or(0)
     }
 
     /// The minimum and maximum count over the values in use.
@@ -249,10 +250,10 @@ impl Block {
     }
 
     /// Whether one more allocation would exceed the value's target, or its share of an even spread.
-    fn is_full(&self, value: u32, count: f64) -> bool {
+    fn is_full(&self, value: u32, group_count: f64) -> bool {
         let target_count = match self.has_targets {
             true => self.desired.get(value as usize).copied().flatten().or(self.implicit_target).unwrap_or(0.0),
-            false => count / self.values.len().max(1) as f64,
+            false => group_count / self.values.len().max(1) as f64,
         };
         value == ABSENT || (self.used(value) + 1) as f64 > (target_count - 1e-9).ceil()
     }
@@ -302,7 +303,7 @@ mod tests {
         let mut spreads = Spreads::new(&[ask], 50.0, 10);
         let tuples: Vec<u32> = used.iter().map(|(name, _)| spreads.tuple(&node(name))).collect();
         for (tuple, (_, used)) in tuples.iter().zip(used) {
-            spreads.count(*tuple, *used);
+            spreads.adjust_count(*tuple, *used);
         }
         spreads.refresh_all();
         tuples.iter().map(|tuple| spreads.boost(*tuple)).collect()
@@ -328,7 +329,7 @@ mod tests {
             let mut spreads = Spreads::new(&[ask], 50.0, 10);
             let tuples: Vec<u32> = used.iter().map(|(name, _)| spreads.tuple(&node(name))).collect();
             for (tuple, (_, used)) in tuples.iter().zip(used) {
-                spreads.count(*tuple, *used);
+                spreads.adjust_count(*tuple, *used);
             }
             spreads.refresh_all();
             tuples.iter().map(|tuple| spreads.is_full(*tuple)).collect::<Vec<_>>()

@@ -68,7 +68,8 @@ fn is_of_earlier_version(cx: &ReconcileContext<'_>, allocation: &Allocation) -> 
 /// The number of canaries that a group needs before its update can proceed; 0 if they are promoted or none are needed.
 pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: &AllocationSet) -> usize {
     // Canaries protect running allocations. A failed allocation is replaced directly, as after a revert.
-    let is_update = || destructive.values().any(|allocation| !is_terminal(allocation) && is_of_earlier_version(cx, allocation));
+    let is_update =
+        || destructive.values().any(|allocation| !is_terminal(allocation) && is_of_earlier_version(cx, allocation));
     let count = match cx.deployment.and_then(|deployment| deployment.task_groups.get(&group.name)) {
         Some(state) if deployment::is_canarying(cx.deployment, &group.name) => state.desired_canaries,
         None if !cx.batch && !cx.was_deployed(&group.name) && is_update() => {
@@ -89,9 +90,14 @@ pub fn pick_indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count
 pub fn superseded(cx: &ReconcileContext<'_>, group: &str, untainted: &AllocationSet) -> Vec<AllocationId> {
     let state = cx.latest_deployment.and_then(|deployment| deployment.task_groups.get(group));
     let placed = state.filter(|state| state.promoted).map_or(&[][..], |state| &state.placed_canaries);
-    let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|found| !is_terminal(found));
-    let (names, versions): (BTreeSet<u64>, Vec<u64>) = live.map(|found| (index_of(found), found.job_version)).unzip();
+    let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|allocation| !is_terminal(allocation));
+    let (indexes, versions): (BTreeSet<u64>, Vec<u64>) =
+        live.map(|allocation| (index_of(allocation), allocation.job_version)).unzip();
     let Some(version) = versions.into_iter().min() else { return Vec::new() };
-    let old = untainted.values().filter(|found| found.job_version < version && names.contains(&index_of(found)));
-    old.filter(|found| !found.desired_status.is_terminal() && !is_replaced(found)).map(|found| found.id).collect()
+    let old = untainted
+        .values()
+        .filter(|allocation| allocation.job_version < version && indexes.contains(&index_of(allocation)));
+    old.filter(|allocation| !allocation.desired_status.is_terminal() && !is_replaced(allocation))
+        .map(|allocation| allocation.id)
+        .collect()
 }

@@ -89,10 +89,10 @@ pub fn state_for(update: &UpdateStrategy, desired_total: i64, desired_canaries: 
 
 /// The description of a running deployment.
 pub fn running_description(deployment: &Deployment) -> &'static str {
-    let groups = || deployment.task_groups.values().filter(|state| state.desired_canaries > 0);
-    if groups().all(|state| state.promoted) {
+    let canary_groups = || deployment.task_groups.values().filter(|state| state.desired_canaries > 0);
+    if canary_groups().all(|state| state.promoted) {
         text::RUNNING
-    } else if groups().all(|state| state.auto_promote) {
+    } else if canary_groups().all(|state| state.auto_promote) {
         text::AUTO_PROMOTION
     } else {
         text::NEEDS_PROMOTION
@@ -112,15 +112,15 @@ pub fn update_budget<'a>(
     others: impl Iterator<Item = &'a Arc<Allocation>>,
     max_parallel: usize,
 ) -> usize {
-    let mut update_budget = max_parallel;
+    let mut budget = max_parallel;
     for other in others.filter(|other| other.deployment_id == deployment.id && !is_replaced(other)) {
         match other.deployment_status.as_ref().and_then(|status| status.healthy) {
             Some(false) => return 0,
             Some(true) => {}
-            None => update_budget = update_budget.saturating_sub(1),
+            None => budget = budget.saturating_sub(1),
         }
     }
-    update_budget
+    budget
 }
 
 /// Whether an allocation was never healthy and its deployment has failed. Such an allocation is not rescheduled.

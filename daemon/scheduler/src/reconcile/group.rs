@@ -13,7 +13,7 @@ use crate::reconcile::classify::{
     is_terminal, is_unreachable,
 };
 use crate::reconcile::deployment::{self, strategy};
-use crate::reconcile::names::{Names, index_of};
+use crate::reconcile::names::{NameIndexes, index_of};
 use crate::reconcile::reschedule;
 use crate::reconcile::{
     AllocationChange, AllocationSet, FollowUp, FollowUpKind, GroupResult, PendingPlacement, ReconcileContext, Update,
@@ -82,9 +82,9 @@ struct Partition {
 impl Partition {
     /// The name indexes in use. A disconnected allocation that was replaced has released its index, even if the
     /// replacement is gone.
-    fn names(&self) -> Names {
+    fn name_indexes(&self) -> NameIndexes {
         let named = self.untainted.values().chain(self.lost.values()).filter(|allocation| !is_replaced(allocation));
-        Names::new(named.chain(self.migrate.values()).chain(self.rescheduled.now.values()))
+        NameIndexes::new(named.chain(self.migrate.values()).chain(self.rescheduled.now.values()))
     }
 }
 
@@ -107,36 +107,41 @@ impl Reconciler<'_, '_> {
 
         let mut partitioned = self.partition_allocations(regular);
         self.stop_superseded(&mut partitioned.untainted);
-        let mut names = partitioned.names();
+        let mut name_indexes = partitioned.name_indexes();
         self.stop_surplus(
             &mut partitioned.untainted,
             &mut partitioned.migrate,
             &mut partitioned.rescheduled.now,
-            &mut names,
+            &mut name_indexes,
         );
-        let destructive = self.update(&partitioned.untainted);
+        let destructive = self.apply_updates(&partitioned.untainted);
 
         let desired_canaries = canary::desired_count(self.cx, self.group, &destructive);
         let canarying = desired_canaries > 0;
-        let ready = !deployment::blocks_progress(self.cx) && !canarying;
+        let can_progress = !deployment::blocks_progress(self.cx) && !canarying;
         let mut update_budget =
             self.remaining_update_budget(&partitioned.untainted, &destructive, &partitioned.migrate, canarying);
-        let mut placements =
-            self.placements(&partitioned, self.count(), |missing| names.next(missing, self.count() as u64));
+        let mut placements = self.missing_placements(&partitioned, self.count(), |missing| {
+            name_indexes.take_next(missing, self.count() as u64)
+        });
         let Partition { untainted, migrate, rescheduled, .. } = partitioned;
-        for placement in placements.iter_mut().filter(|placement| placement.previous.is_none()) { placement.previous = predecessors.remove(&placement.index); }
+        for placement in placements.iter_mut().filter(|placement| placement.previous.is_none()) {
+            placement.previous = predecessors.remove(&placement.index);
+        }
         let (place_count, update_count) = (placements.len(), destructive.len() + self.result.in_place.len());
         // The deployment does not wait for a disconnected allocation that has a replacement.
         let replaced_in_place = self.result.in_place.iter().filter(|allocation| is_replaced(allocation)).count();
         let remaining = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
         self.result.desired.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired.reschedule_later = rescheduled.later.len() as u64;
-        update_budget = self.take_placements(placements, &rescheduled.now, ready, update_budget);
+        update_budget = self.take_placements(placements, &rescheduled.now, can_progress, update_budget);
         let mut update_order: Vec<_> = destructive.values().cloned().collect();
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
-        update_order.sort_by_cached_key(|allocation| (is_serving(allocation), is_unreachable(self.cx, allocation), index_of(allocation)));
-        let update_now = if ready { update_budget.min(update_order.len()) } else { 0 };
+        update_order.sort_by_cached_key(|allocation| {
+            (is_serving(allocation), is_unreachable(self.cx, allocation), index_of(allocation))
+        });
+        let update_now = if can_progress { update_budget.min(update_order.len()) } else { 0 };
         self.result.desired.ignore += (update_order.len() - update_now) as u64;
         self.result.desired.destructive_update += update_now as u64;
         for allocation in update_order.into_iter().take(update_now) {
@@ -183,8 +188,8 @@ impl Reconciler<'_, '_> {
     fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, desired: usize, destructive: &AllocationSet) {
         let partitioned = self.partition_allocations(canaries);
         self.result.desired.ignore += partitioned.untainted.len() as u64;
-        let placements = self.placements(&partitioned, desired, |missing| {
-            canary::pick_indexes(destructive, partitioned.names().into(), missing)
+        let placements = self.missing_placements(&partitioned, desired, |missing| {
+            canary::pick_indexes(destructive, partitioned.name_indexes().into(), missing)
         });
         if !deployment::blocks_progress(self.cx) {
             self.result.desired.canary += placements.len() as u64;
@@ -320,12 +325,12 @@ impl Reconciler<'_, '_> {
     }
 
     fn disposition(&self, allocation: &Allocation) -> Disposition {
-        let failed_before =
+        let last_reschedule_failed =
             allocation.reschedule_tracker.as_ref().is_some_and(|tracker| tracker.last_reschedule == "no placement");
         if self.cx.batch {
             return match (allocation.desired_status, allocation.client_status) {
                 (DesiredStatus::Stop | DesiredStatus::Evict, _) if has_completed(allocation) => Disposition::Counted,
-                (DesiredStatus::Stop, _) if failed_before => Disposition::Failed,
+                (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::Failed,
                 (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Ignored,
                 (DesiredStatus::Run, ClientStatus::Failed) => Disposition::Failed,
                 (DesiredStatus::Run, ClientStatus::Lost) => Disposition::Ignored,
@@ -334,7 +339,7 @@ impl Reconciler<'_, '_> {
             };
         }
         match (allocation.desired_status, allocation.client_status) {
-            (DesiredStatus::Stop, _) if failed_before => Disposition::Failed,
+            (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::Failed,
             (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Ignored,
             (DesiredStatus::Run, ClientStatus::Complete | ClientStatus::Lost) => Disposition::Ignored,
             (DesiredStatus::Run, _) => Disposition::Failed,
@@ -397,11 +402,13 @@ impl Reconciler<'_, '_> {
 
     /// Schedules a follow-up evaluation. Those due at about the same time are merged.
     fn schedule_follow_up(&mut self, due_at: Time, kind: FollowUpKind) -> EvaluationId {
-        let existing = self.result.follow_ups.iter().find(|later| {
-            later.kind == kind && due_at >= later.due_at && due_at.since(later.due_at) < reschedule::BATCH_WINDOW
+        let existing = self.result.follow_ups.iter().find(|follow_up| {
+            follow_up.kind == kind
+                && due_at >= follow_up.due_at
+                && due_at.since(follow_up.due_at) < reschedule::BATCH_WINDOW
         });
-        if let Some(later) = existing {
-            return later.id;
+        if let Some(follow_up) = existing {
+            return follow_up.id;
         }
         let id = (self.new_id)();
         self.result.follow_ups.push(FollowUp { id, due_at, kind });
@@ -450,7 +457,7 @@ impl Reconciler<'_, '_> {
         untainted: &mut AllocationSet,
         migrate: &mut AllocationSet,
         due: &mut AllocationSet,
-        names: &mut Names,
+        name_indexes: &mut NameIndexes,
     ) {
         let counted =
             untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
@@ -461,7 +468,7 @@ impl Reconciler<'_, '_> {
         if surplus == 0 {
             return;
         }
-        let failed = |candidate: &Allocation| {
+        let is_failed = |candidate: &Allocation| {
             candidate.client_status == ClientStatus::Failed && !candidate.desired_status.is_terminal()
         };
         // First stop the replacement of a reconnected allocation. Otherwise its index would be duplicated and another
@@ -470,34 +477,36 @@ impl Reconciler<'_, '_> {
         let running_indexes: BTreeSet<_> = running.map(|candidate| index_of(candidate)).collect();
         let is_duplicate = |candidate: &Allocation| running_indexes.contains(&index_of(candidate));
         for set in [&mut *due, &mut *migrate] {
-            surplus -= self.stop_matching(set, names, surplus, is_duplicate);
+            surplus -= self.stop_matching(set, name_indexes, surplus, is_duplicate);
         }
-        surplus -=
-            self.stop_matching(untainted, names, surplus, |candidate| failed(candidate) && is_duplicate(candidate));
+        surplus -= self.stop_matching(untainted, name_indexes, surplus, |candidate| {
+            is_failed(candidate) && is_duplicate(candidate)
+        });
         if self.group.volumes.values().any(|volume| volume.per_alloc) {
-            surplus -= self.stop_highest(untainted, migrate, due, names, surplus);
+            surplus -= self.stop_highest(untainted, migrate, due, name_indexes, surplus);
         }
-        surplus -= self.stop_matching(due, names, surplus, |_| true);
-        let highest = Names::new(migrate.values()).take_highest(surplus);
-        surplus -= self.stop_matching(migrate, names, surplus, |allocation| highest.contains(&index_of(allocation)));
+        surplus -= self.stop_matching(due, name_indexes, surplus, |_| true);
+        let highest = NameIndexes::new(migrate.values()).take_highest(surplus);
+        surplus -=
+            self.stop_matching(migrate, name_indexes, surplus, |allocation| highest.contains(&index_of(allocation)));
         // Failed allocations that await rescheduling count too, and are dropped before any running one.
         let mut stoppable: AllocationSet = untainted
             .iter()
-            .filter(|(_, candidate)| !is_terminal(candidate) || failed(candidate))
+            .filter(|(_, candidate)| !is_terminal(candidate) || is_failed(candidate))
             .filter(|(_, candidate)| self.count() == 0 || !is_replaced(candidate))
             .map(|(id, candidate)| (*id, candidate.clone()))
             .collect();
         let stoppable_ids: BTreeSet<_> = stoppable.keys().copied().collect();
-        surplus -= self.stop_matching(&mut stoppable, names, surplus, failed);
+        surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, is_failed);
         // Each index of a batch job is a distinct part of its work.
         let is_batch = self.cx.batch;
         let is_disconnected = |candidate: &Allocation| candidate.client_status == ClientStatus::Unknown && !is_batch;
-        surplus -= self.stop_matching(&mut stoppable, names, surplus, is_disconnected);
-        let highest = Names::new(untainted.values()).take_highest(surplus);
-        surplus -=
-            self.stop_matching(&mut stoppable, names, surplus, |allocation| highest.contains(&index_of(allocation)));
+        surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, is_disconnected);
+        let highest = NameIndexes::new(untainted.values()).take_highest(surplus);
+        surplus -= self
+            .stop_matching(&mut stoppable, name_indexes, surplus, |allocation| highest.contains(&index_of(allocation)));
         // Names can be duplicated, in which case any allocation is stopped.
-        self.stop_matching(&mut stoppable, names, surplus, |_| true);
+        self.stop_matching(&mut stoppable, name_indexes, surplus, |_| true);
         for id in stoppable_ids.iter().filter(|id| !stoppable.contains_key(id)) {
             untainted.remove(id);
         }
@@ -508,11 +517,11 @@ impl Reconciler<'_, '_> {
         untainted: &mut AllocationSet,
         migrate: &mut AllocationSet,
         due: &mut AllocationSet,
-        names: &mut Names,
+        name_indexes: &mut NameIndexes,
         limit: usize,
     ) -> usize {
         let candidates = untainted.values().chain(migrate.values()).chain(due.values());
-        let highest = Names::new(candidates).take_highest(limit);
+        let highest = NameIndexes::new(candidates).take_highest(limit);
         let should_stop = |allocation: &Allocation| {
             let has_finished =
                 allocation.client_status.is_terminal() && allocation.client_status != ClientStatus::Failed;
@@ -523,7 +532,7 @@ impl Reconciler<'_, '_> {
         };
         let mut remaining = limit;
         for set in [due, migrate, untainted] {
-            remaining -= self.stop_matching(set, names, remaining, should_stop);
+            remaining -= self.stop_matching(set, name_indexes, remaining, should_stop);
         }
         limit - remaining
     }
@@ -531,7 +540,7 @@ impl Reconciler<'_, '_> {
     fn stop_matching(
         &mut self,
         set: &mut AllocationSet,
-        names: &mut Names,
+        name_indexes: &mut NameIndexes,
         limit: usize,
         predicate: impl Fn(&Allocation) -> bool,
     ) -> usize {
@@ -540,7 +549,7 @@ impl Reconciler<'_, '_> {
         selected.truncate(limit);
         for allocation in &selected {
             set.remove(&allocation.id);
-            names.free(index_of(allocation));
+            name_indexes.free(index_of(allocation));
             self.result.stop(allocation, reason::NOT_NEEDED, None);
         }
         self.result.desired.stop += selected.len() as u64;
@@ -548,7 +557,7 @@ impl Reconciler<'_, '_> {
     }
 
     /// Applies the new version in place where possible, and returns the allocations to replace.
-    fn update(&mut self, untainted: &AllocationSet) -> AllocationSet {
+    fn apply_updates(&mut self, untainted: &AllocationSet) -> AllocationSet {
         let mut destructive = AllocationSet::new();
         for (id, allocation) in untainted {
             match (self.decide_update)(allocation) {
@@ -602,8 +611,8 @@ impl Reconciler<'_, '_> {
                 .count();
         // Replacing a broken allocation does not reduce availability.
         let not_serving = destructive.values().filter(|allocation| !is_serving(allocation)).count();
-        let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
-        let update_budget = parallel.saturating_sub(unavailable).max(parallel.min(not_serving));
+        let max_parallel = usize::try_from(update.max_parallel).unwrap_or(0);
+        let update_budget = max_parallel.saturating_sub(unavailable).max(max_parallel.min(not_serving));
         let Some(deployment) = self.cx.deployment else { return update_budget };
         if deployment::blocks_progress(self.cx) || canarying {
             return 0;
@@ -612,7 +621,7 @@ impl Reconciler<'_, '_> {
     }
 
     /// The missing allocations, in placement order.
-    fn placements(
+    fn missing_placements(
         &self,
         partitioned: &Partition,
         count: usize,
@@ -665,11 +674,11 @@ impl Reconciler<'_, '_> {
         &mut self,
         placements: Vec<PendingPlacement>,
         due: &AllocationSet,
-        ready: bool,
+        can_progress: bool,
         update_budget: usize,
     ) -> usize {
         let desired = &mut self.result.desired;
-        if ready {
+        if can_progress {
             desired.place += placements.len() as u64;
             let failed = due.values().filter(|allocation| allocation.client_status == ClientStatus::Failed).count();
             desired.stop += failed as u64;

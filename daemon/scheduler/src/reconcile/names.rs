@@ -8,9 +8,9 @@ pub use nomadd_state::allocation_index as index_of;
 
 /// The name indexes in use.
 #[derive(Debug, Default)]
-pub struct Names(BTreeSet<u64>);
+pub struct NameIndexes(BTreeSet<u64>);
 
-impl Names {
+impl NameIndexes {
     /// Collects the indexes of some allocations.
     pub fn new<'a>(allocations: impl IntoIterator<Item = &'a Arc<Allocation>>) -> Self {
         Self(allocations.into_iter().map(|allocation| index_of(allocation)).collect())
@@ -27,20 +27,20 @@ impl Names {
     }
 
     /// Takes the lowest free indexes below `limit`, and then reuses indexes from 0.
-    pub fn next(&mut self, count: usize, limit: u64) -> Vec<u64> {
-        let mut next: Vec<u64> = (0..limit).filter(|index| !self.0.contains(index)).take(count).collect();
+    pub fn take_next(&mut self, count: usize, limit: u64) -> Vec<u64> {
+        let mut indexes: Vec<u64> = (0..limit).filter(|index| !self.0.contains(index)).take(count).collect();
         let mut reused = 0;
-        while next.len() < count {
-            next.push(reused);
+        while indexes.len() < count {
+            indexes.push(reused);
             reused += 1;
         }
-        self.0.extend(&next);
-        next
+        self.0.extend(&indexes);
+        indexes
     }
 }
 
-impl From<Names> for BTreeSet<u64> {
-    fn from(names: Names) -> Self {
+impl From<NameIndexes> for BTreeSet<u64> {
+    fn from(names: NameIndexes) -> Self {
         names.0
     }
 }
@@ -51,10 +51,10 @@ mod tests {
 
     #[test]
     fn the_lowest_free_indexes_are_assigned_and_the_highest_freed() {
-        let mut names = Names(BTreeSet::from([0, 2, 5]));
-        assert_eq!(names.next(2, 4), [1, 3]);
+        let mut names = NameIndexes(BTreeSet::from([0, 2, 5]));
+        assert_eq!(names.take_next(2, 4), [1, 3]);
         assert_eq!(names.take_highest(2), BTreeSet::from([5, 3]));
-        assert_eq!(names.next(3, 4), [3, 0, 1], "indexes are reused when none is free");
+        assert_eq!(names.take_next(3, 4), [3, 0, 1], "indexes are reused when none is free");
         let allocation = Allocation { name: "a.b[17]".into(), ..Allocation::default() };
         assert_eq!(index_of(&allocation), 17);
     }

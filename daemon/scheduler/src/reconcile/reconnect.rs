@@ -111,11 +111,11 @@ fn is_outdated(cx: &ReconcileContext<'_>, original: &Allocation) -> bool {
 fn is_next_to_update(cx: &ReconcileContext<'_>, original: &Allocation, untainted: &AllocationSet) -> bool {
     let Some(current) = cx.deployment.filter(|_| !deployment::blocks_progress(cx)) else { return false };
     let group = cx.job.and_then(|job| job.group(&original.task_group));
-    let parallel = group.and_then(deployment::strategy).map_or(0, |update| update.max_parallel);
+    let max_parallel = group.and_then(deployment::strategy).map_or(0, |update| update.max_parallel);
     let others: Vec<_> = untainted.values().filter(|other| other.name != original.name).collect();
     // The update replaces broken allocations first.
     let broken = others.iter().filter(|other| !cx.is_current(other) && !is_serving(other)).count();
-    deployment::update_budget(current, others.into_iter(), usize::try_from(parallel).unwrap_or(0)) > broken
+    deployment::update_budget(current, others.into_iter(), usize::try_from(max_parallel).unwrap_or(0)) > broken
 }
 
 fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allocation) -> bool {
@@ -154,9 +154,12 @@ fn best_score(allocation: &Allocation) -> f64 {
 /// The start time of the leader task, or else of the first main task.
 fn start_time(job: Option<&Job>, allocation: &Allocation) -> Option<Time> {
     let group = job?.group(&allocation.task_group)?;
-    let start = |name: &str| allocation.task_states.get(name).map(|state| state.started_at).filter(|time| time.0 > 0);
+    let started_at =
+        |name: &str| allocation.task_states.get(name).map(|state| state.started_at).filter(|time| time.0 > 0);
     match group.tasks.iter().find(|task| task.leader) {
-        Some(leader) => start(&leader.name),
-        None => group.tasks.iter().filter(|task| task.lifecycle.is_none()).filter_map(|task| start(&task.name)).min(),
+        Some(leader) => started_at(&leader.name),
+        None => {
+            group.tasks.iter().filter(|task| task.lifecycle.is_none()).filter_map(|task| started_at(&task.name)).min()
+        }
     }
 }

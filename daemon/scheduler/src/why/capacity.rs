@@ -14,8 +14,8 @@ use crate::rank::binpack::Amount;
 /// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
 pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
     let Some(requested) = nodes.first().map(|node| amount_on(ask, node)) else { return };
-    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
-        if let Some((max_free, node)) = best.filter(|(max_free, _)| *max_free < requested) {
+    for ((dimension, requested, unit), most_free) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
+        if let Some((max_free, node)) = most_free.filter(|(max_free, _)| *max_free < requested) {
             explanation.reasons.push(format!(
                 "none of these has enough free {dimension} either: largest free {dimension} is {max_free} {unit} on node {}, \
                  the group needs {requested} {unit}",
@@ -32,16 +32,16 @@ fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'st
 
 /// The largest free amount in each dimension, with the node that has it.
 fn largest_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
-    let mut best = [None; 3];
+    let mut largest = [None; 3];
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
-        for (slot, (_, free, _)) in best.iter_mut().zip(dimensions(row.capacity.minus(row.used))) {
+        for (slot, (_, free, _)) in largest.iter_mut().zip(dimensions(row.capacity.minus(row.used))) {
             if slot.is_none_or(|(max_free, _)| free > max_free) {
                 *slot = Some((free, *node));
             }
         }
     }
-    best
+    largest
 }
 
 /// For feasible nodes without capacity, compares the largest free amount with the request.
@@ -63,8 +63,8 @@ pub(super) fn explain_resources(
         }
     }
     let requested = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
-    for ((dimension, requested, unit), best) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
-        let (Some(count), Some((max_free, node))) = (exhausted.get(dimension), best) else { continue };
+    for ((dimension, requested, unit), most_free) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
+        let (Some(count), Some((max_free, node))) = (exhausted.get(dimension), most_free) else { continue };
         explanation.reasons.push(format!(
             "{count} of {} suitable nodes lack enough free {dimension}: largest free {dimension} is {max_free} {unit} \
              on node {}, the group needs {requested} {unit}",

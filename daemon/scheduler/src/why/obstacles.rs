@@ -46,19 +46,19 @@ pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
 
 /// The distinct reasons that a ready node cannot run the group. Empty if it can.
 pub(super) fn collect(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
-    let Err(first) = feasible::check_all(ask, node) else { return Vec::new() };
-    let excluded = |reason| (format!("are excluded: {reason}"), String::new());
+    let Err(first_failure) = feasible::check_all(ask, node) else { return Vec::new() };
+    let exclusion_obstacle = |reason| (format!("are excluded: {reason}"), String::new());
     let mut obstacles: Vec<Obstacle> =
         ask.rules().filter(|rule| !rule.matches(node)).map(|rule| constraint_obstacle(rule, node)).collect();
     obstacles.extend(feature_obstacle(ask, node));
     obstacles.extend(driver_obstacle(ask, node));
     // Missing CNI plugins, reported above, already explain a missing bridge.
     if !ask.rules().any(|rule| is_cni_constraint(rule) && !rule.matches(node)) {
-        obstacles.extend(feasible::check_network(ask, node).err().map(excluded));
+        obstacles.extend(feasible::check_network(ask, node).err().map(exclusion_obstacle));
     }
     obstacles.extend(feasible::missing_volumes(ask, node).map(|source| volume_obstacle(source, node)));
     if obstacles.is_empty() {
-        obstacles.push(excluded(first));
+        obstacles.push(exclusion_obstacle(first_failure));
     }
     obstacles.sort();
     obstacles.dedup();

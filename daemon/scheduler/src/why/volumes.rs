@@ -67,7 +67,7 @@ impl<'a> UnplacedVolumes<'a> {
 
 fn describe_obstacle(state: &State, namespace: &str, node: &Node, obstacle: VolumeObstacle) -> Finding {
     use Finding::{General, PerNode};
-    let status = |id: &str| format!("see {}", format_command("volume status", namespace, id));
+    let status_suggestion = |id: &str| format!("see {}", format_command("volume status", namespace, id));
     match obstacle {
         VolumeObstacle::CsiMissing { id } => General(
             format!("CSI volume {id} does not exist in namespace {namespace:?}"),
@@ -77,9 +77,9 @@ fn describe_obstacle(state: &State, namespace: &str, node: &Node, obstacle: Volu
                 format_command("volume register", namespace, "FILE")
             ),
         ),
-        VolumeObstacle::CsiUnusable { id, reason } => General(reason, status(&id)),
+        VolumeObstacle::CsiUnusable { id, reason } => General(reason, status_suggestion(&id)),
         VolumeObstacle::Claimed { id, holder, .. } => {
-            General(holder, format!("stop the job that holds it; {}", status(&id)))
+            General(holder, format!("stop the job that holds it; {}", status_suggestion(&id)))
         }
         VolumeObstacle::NoController { plugin, .. } => {
             General(no_controller_reason(&plugin), plugin_status_suggestion(&plugin))
@@ -94,7 +94,9 @@ fn describe_obstacle(state: &State, namespace: &str, node: &Node, obstacle: Volu
         VolumeObstacle::PluginFull { plugin } => {
             PerNode(format!("have as many volumes as CSI plugin {plugin} can attach"), "add a node".to_owned())
         }
-        VolumeObstacle::Topology { id } => PerNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
+        VolumeObstacle::Topology { id } => {
+            PerNode(format!("are outside the topology of CSI volume {id}"), status_suggestion(&id))
+        }
         VolumeObstacle::HostMissing { name } => PerNode(
             format!("lack host volume {name:?}"),
             format!("create it with {}", format_command("volume create", namespace, "FILE")),

@@ -157,17 +157,17 @@ fn a_lost_canary_is_replaced_by_a_canary_and_does_not_count_for_the_promotion() 
 #[test]
 fn failed_deployment_stops_its_canaries_and_paused_one_places_none() {
     let mut fixture = cluster_with_canaries(2, 1);
-    fixture.end_deployment(deployment(&fixture).id, DeploymentStatus::Failed);
+    fixture.set_deployment_status(deployment(&fixture).id, DeploymentStatus::Failed);
     run_until_stable(&mut fixture);
     assert_eq!(describe_live(&fixture), "0v0 1v0");
     assert!(promote(&mut fixture).refused().is_some());
 
     let mut fixture = cluster_with_canaries(2, 1);
-    fixture.end_deployment(deployment(&fixture).id, DeploymentStatus::Paused);
+    fixture.set_deployment_status(deployment(&fixture).id, DeploymentStatus::Paused);
     fixture.set_node_status(canaries(&fixture)[0].node_id, NodeStatus::Down);
     fixture.evaluate("web");
     assert_eq!(describe_live(&fixture), "0v0 1v0");
-    fixture.end_deployment(deployment(&fixture).id, DeploymentStatus::Running);
+    fixture.set_deployment_status(deployment(&fixture).id, DeploymentStatus::Running);
     fixture.evaluate("web");
     assert_eq!(describe_live(&fixture), "0v0 0v1* 1v0");
 }
@@ -221,10 +221,11 @@ fn apply_random_event(fixture: &mut Fixture, kind: u8, pick: usize, count: &mut 
             fixture.evaluate("web");
             fixture.set_node_status(alloc.node_id, NodeStatus::Ready);
         }
-        (5, Some(alloc)) => {
-            fixture.transition(alloc.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() })
-        }
-        (6, _) => fixture.end_deployment(deployment(fixture).id, DeploymentStatus::Failed),
+        (5, Some(alloc)) => fixture.set_desired_transition(
+            alloc.id,
+            DesiredTransition { migrate: Some(true), ..DesiredTransition::default() },
+        ),
+        (6, _) => fixture.set_deployment_status(deployment(fixture).id, DeploymentStatus::Failed),
         (7 | 8, _) => drop(promote(fixture)),
         (9, _) => fixture.advance_clock(60),
         _ => fixture.mark_all_healthy("web"),

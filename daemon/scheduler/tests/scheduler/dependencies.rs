@@ -112,7 +112,7 @@ fn condition_met_during_scheduling_is_not_missed() {
     let mut fixture = cluster();
     fixture.register_and_evaluate(job("db", 1));
     fixture.register(depending_on(job("web", 1), "db", Running));
-    let evaluation = fixture.evaluation("web", nomadd_model::Trigger::JobRegister);
+    let evaluation = fixture.new_evaluation("web", nomadd_model::Trigger::JobRegister);
     let outcome = fixture.dry_run(&evaluation);
     fixture.mark_all_running("db");
     fixture.apply_outcome(&outcome);

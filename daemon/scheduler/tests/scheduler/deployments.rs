@@ -5,7 +5,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, EvaluationDelete};
 
-use crate::fixture::{Fixture, disconnecting, job, modified, update, versioned};
+use crate::fixture::{Fixture, disconnecting, job, modified, update_strategy, versioned};
 
 #[test]
 fn a_rolling_update_replaces_max_parallel_at_a_time_as_they_become_healthy() {
@@ -13,7 +13,7 @@ fn a_rolling_update_replaces_max_parallel_at_a_time_as_they_become_healthy() {
     fixture.add_nodes(4, |_, _| {});
     let version = |number: &str| {
         modified(job("web", 4), |job| {
-            job.task_groups[0].update = update(2);
+            job.task_groups[0].update = update_strategy(2);
             job.task_groups[0].tasks[0].env.insert("V".into(), number.into());
         })
     };
@@ -25,7 +25,8 @@ fn a_rolling_update_replaces_max_parallel_at_a_time_as_they_become_healthy() {
         assert_eq!(allocation.deployment_id, deployment.id);
         fixture.set_health(allocation.id, true);
     }
-    let final_plan = fixture.evaluate("web").plan.unwrap(); assert_eq!(final_plan.deployment_updates[0].status, DeploymentStatus::Successful);
+    let final_plan = fixture.evaluate("web").plan.unwrap();
+    assert_eq!(final_plan.deployment_updates[0].status, DeploymentStatus::Successful);
     assert_eq!(&*final_plan.deployment_updates[0].description, "Deployment completed successfully");
 
     let second = fixture.register_and_evaluate(version("2"));
@@ -61,18 +62,19 @@ fn a_newer_version_cancels_the_deployment_of_the_older() {
 #[test]
 fn only_the_newest_of_concurrent_deployments_continues() {
     let mut fixture = Fixture::new();
-    fixture.register(modified(job("web", 1), |job| job.task_groups[0].update = update(1)));
+    fixture.register(modified(job("web", 1), |job| job.task_groups[0].update = update_strategy(1)));
     // There is no node yet, and neither worker has seen the other's deployment.
     let outcomes = [(), ()].map(|()| {
-        let evaluation = fixture.evaluation("web", Trigger::JobRegister);
+        let evaluation = fixture.new_evaluation("web", Trigger::JobRegister);
         fixture.dry_run(&evaluation)
     });
     outcomes.iter().for_each(|outcome| fixture.apply_outcome(outcome));
-    let active = |fixture: &Fixture| fixture.state.deployments().filter(|found| found.status.is_active()).count();
-    assert_eq!(active(&fixture), 2);
+    let active_count =
+        |fixture: &Fixture| fixture.state.deployments().filter(|deployment| deployment.status.is_active()).count();
+    assert_eq!(active_count(&fixture), 2);
     fixture.add_nodes(1, |_, _| {});
     fixture.evaluate("web");
-    assert_eq!(active(&fixture), 1);
+    assert_eq!(active_count(&fixture), 1);
     let newest = fixture.state.latest_deployment("default", "web").unwrap().id;
     assert_eq!(fixture.live_allocations("web")[0].deployment_id, newest);
 }
@@ -81,10 +83,10 @@ fn only_the_newest_of_concurrent_deployments_continues() {
 fn deployment_does_not_count_a_migrated_allocation_as_healthy_for_its_replacement() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update(2)));
+    fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update_strategy(2)));
     let first = fixture.live_allocations("web")[0].id;
     fixture.set_health(first, true);
-    fixture.transition(first, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture.set_desired_transition(first, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     fixture.evaluate("web");
     let [second, last] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(second, true);
@@ -210,7 +212,7 @@ fn an_update_does_not_wait_for_a_disconnect_without_a_timeout() {
 fn a_deployment_does_not_wait_for_a_replaced_disconnected_allocation() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    let web = |count| modified(disconnecting(count, true), |job| job.task_groups[0].update = update(1));
+    let web = |count| modified(disconnecting(count, true), |job| job.task_groups[0].update = update_strategy(1));
     fixture.register_and_evaluate(web(1));
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_health(original.id, true);
@@ -232,12 +234,12 @@ fn an_update_replaces_broken_allocations_first() {
     fixture.add_nodes(2, |_, _| {});
     let version = |value: &str| versioned(job("web", 2), value);
     fixture.register_and_evaluate(version("bad"));
-    let [healthy_id, failing] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
+    let [healthy_id, failing_id] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(healthy_id, true);
-    fixture.set_health(failing, false);
+    fixture.set_health(failing_id, false);
     fixture.register_and_evaluate(version("good"));
     let live = fixture.live_allocations("web");
-    assert_eq!((live[0].id, live[1].previous_allocation), (healthy_id, failing));
+    assert_eq!((live[0].id, live[1].previous_allocation), (healthy_id, failing_id));
 }
 
 #[test]
@@ -247,7 +249,7 @@ fn in_place_change_during_an_update_waits_for_the_replaced_allocation_to_serve()
         fixture.add_nodes(3, |_, _| {});
         let version = |value: &str, kill_timeout| {
             modified(job("web", 2), |job| {
-                job.task_groups[0].update = update(1);
+                job.task_groups[0].update = update_strategy(1);
                 job.task_groups[0].tasks[0].env.insert("V".into(), value.into());
                 job.task_groups[0].tasks[0].kill_timeout = Duration::from_secs(kill_timeout);
             })
@@ -282,7 +284,8 @@ fn migrating_allocations_count_against_max_parallel() {
     fixture.mark_all_healthy("web");
     fixture.evaluate("web");
     let [staying, migrating] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
-    fixture.transition(migrating, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture
+        .set_desired_transition(migrating, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     let desired = fixture.register_and_evaluate(version("2")).annotations.unwrap().desired_tg_updates["g"].clone();
     assert_eq!((desired.migrate, desired.destructive_update), (1, 0));
     assert!(fixture.evaluate("web").plan.is_none(), "the migrated allocation is not healthy yet");
@@ -300,14 +303,15 @@ fn broken_allocations_are_replaced_during_migrations_but_not_after_an_unhealthy_
     let [migrating, first, second] = [0, 1, 2].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(first, false);
     fixture.set_health(second, false);
-    fixture.transition(migrating, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture
+        .set_desired_transition(migrating, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     let desired = fixture.register_and_evaluate(version("good")).annotations.unwrap().desired_tg_updates["g"].clone();
     assert_eq!((desired.migrate, desired.destructive_update), (1, 1));
-    let next = |fixture: &Fixture, id| fixture.state.allocation(id).unwrap().next_allocation;
-    fixture.set_health(next(&fixture, migrating), true);
-    fixture.set_health(next(&fixture, first), false);
+    let successor_of = |fixture: &Fixture, id| fixture.state.allocation(id).unwrap().next_allocation;
+    fixture.set_health(successor_of(&fixture, migrating), true);
+    fixture.set_health(successor_of(&fixture, first), false);
     assert!(fixture.evaluate("web").plan.is_none(), "the new version may be no better");
-    fixture.set_health(next(&fixture, first), true);
+    fixture.set_health(successor_of(&fixture, first), true);
     fixture.evaluate("web");
     assert_eq!(fixture.state.allocation(second).unwrap().desired_status, DesiredStatus::Stop);
 }
@@ -318,16 +322,16 @@ fn update_does_not_wait_for_allocations_that_failed_before_it() {
     fixture.add_nodes(2, |index, node| node.datacenter = ["dc1", "dc2"][index].into());
     let version = |datacenter: &str| {
         modified(job("web", 2), |job| {
-            job.task_groups[0].update = update(1);
+            job.task_groups[0].update = update_strategy(1);
             job.datacenters = vec![datacenter.into()];
         })
     };
     fixture.register_and_evaluate(version("dc1"));
-    let [healthy_id, failing] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
+    let [healthy_id, failing_id] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(healthy_id, true);
-    fixture.set_health(failing, true);
+    fixture.set_health(failing_id, true);
     fixture.evaluate("web");
-    fixture.set_client_status(failing, ClientStatus::Failed);
+    fixture.set_client_status(failing_id, ClientStatus::Failed);
     fixture.register_and_evaluate(version("dc2"));
     assert_eq!(fixture.state.allocation(healthy_id).unwrap().desired_status, DesiredStatus::Stop);
 }
@@ -336,12 +340,12 @@ fn update_does_not_wait_for_allocations_that_failed_before_it() {
 fn failed_deployment_reschedules_only_allocations_that_were_healthy() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update(2)));
+    fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update_strategy(2)));
     let [once_healthy, never_healthy] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(once_healthy, true);
     fixture.set_health(never_healthy, false);
     let deployment = fixture.state.latest_deployment("default", "web").unwrap().id;
-    fixture.end_deployment(deployment, DeploymentStatus::Failed);
+    fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
     fixture.set_client_status(once_healthy, ClientStatus::Failed);
     fixture.set_client_status(never_healthy, ClientStatus::Failed);
     fixture.advance_clock(30);
@@ -354,9 +358,9 @@ fn failed_deployment_reschedules_only_allocations_that_were_healthy() {
 fn garbage_collected_lost_allocation_is_replaced_after_a_failed_deployment() {
     let mut fixture = Fixture::new();
     let node = fixture.add_nodes(1, |_, _| {})[0];
-    fixture.register_and_evaluate(modified(job("web", 1), |job| job.task_groups[0].update = update(1)));
+    fixture.register_and_evaluate(modified(job("web", 1), |job| job.task_groups[0].update = update_strategy(1)));
     let deployment = fixture.state.latest_deployment("default", "web").unwrap().id;
-    fixture.end_deployment(deployment, DeploymentStatus::Failed);
+    fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
     let lost = fixture.live_allocations("web")[0].id;
     fixture.set_node_status(node, NodeStatus::Down);
     fixture.evaluate("web");
@@ -373,11 +377,11 @@ fn unplaced_allocations_of_a_failed_deployment_are_placed_later_unless_none_was_
     for (healthy, expected) in [(true, 2), (false, 1)] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 300);
-        fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update(2)));
+        fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update_strategy(2)));
         let first = fixture.live_allocations("web")[0].id;
         fixture.set_health(first, healthy);
         let deployment = fixture.state.latest_deployment("default", "web").unwrap().id;
-        fixture.end_deployment(deployment, DeploymentStatus::Failed);
+        fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
         fixture.add_nodes(1, |_, _| {});
         fixture.evaluate("web");
         assert_eq!(fixture.live_allocations("web").len(), expected, "the first was healthy: {healthy}");

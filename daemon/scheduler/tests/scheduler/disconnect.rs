@@ -24,7 +24,7 @@ fn disconnected_allocation_is_replaced_and_reconnect_stops_the_replacement() {
 
     fixture.set_node_status(original.node_id, NodeStatus::Ready);
     fixture.set_client_status(original.id, ClientStatus::Running);
-    let evaluation = fixture.evaluation("web", Trigger::Reconnect);
+    let evaluation = fixture.new_evaluation("web", Trigger::Reconnect);
     fixture.process(&evaluation);
     let live = fixture.live_allocations("web");
     assert_eq!((live.len(), live[0].id), (1, original.id));
@@ -116,7 +116,7 @@ fn an_allocation_that_fails_after_a_reconnect_is_rescheduled() {
 #[test]
 fn a_disconnected_batch_job_completes_each_index_once() {
     // The original keeps running, unless its replacement has completed the work.
-    for replaced in [false, true] {
+    for replacement_completed in [false, true] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(3, |_, _| {});
         fixture.register_and_evaluate(modified(disconnecting(1, true), |job| {
@@ -129,18 +129,19 @@ fn a_disconnected_batch_job_completes_each_index_once() {
         fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
         fixture.evaluate("web");
         let replacement = fixture.state.allocation(original.id).unwrap().next_allocation;
-        if replaced {
+        if replacement_completed {
             fixture.set_client_status(replacement, ClientStatus::Complete);
         }
         fixture.set_node_status(original.node_id, NodeStatus::Ready);
         fixture.set_client_status(original.id, ClientStatus::Running);
         fixture.evaluate("web");
-        let (done, stopped) = if replaced { (replacement, original.id) } else { (original.id, replacement) };
+        let (completed, stopped) =
+            if replacement_completed { (replacement, original.id) } else { (original.id, replacement) };
         assert_eq!(fixture.state.allocation(stopped).unwrap().desired_status, DesiredStatus::Stop);
         assert_eq!(fixture.state.allocation(other.id).unwrap().desired_status, DesiredStatus::Run);
         fixture.report_killed(stopped);
-        fixture.set_client_status(done, ClientStatus::Complete);
-        assert!(fixture.evaluate("web").plan.is_none(), "replacement completed: {replaced}");
+        fixture.set_client_status(completed, ClientStatus::Complete);
+        assert!(fixture.evaluate("web").plan.is_none(), "replacement completed: {replacement_completed}");
     }
 }
 
@@ -226,18 +227,18 @@ fn without_replace_an_early_report_is_marked_unknown_once_per_disconnect() {
         fixture.add_nodes(1, |_, _| {});
         fixture.register_and_evaluate(never_replaced("1"));
         fixture.mark_all_running("db");
-        let single = fixture.live_allocations("db")[0].clone();
+        let original = fixture.live_allocations("db")[0].clone();
         for disconnect in [1, 2] {
-            fixture.set_node_status(single.node_id, status);
+            fixture.set_node_status(original.node_id, status);
             fixture.evaluate("db");
-            let client_status = fixture.state.allocation(single.id).unwrap().client_status;
+            let client_status = fixture.state.allocation(original.id).unwrap().client_status;
             assert_eq!(client_status, ClientStatus::Unknown, "{status}, loss {disconnect}");
-            fixture.set_client_status(single.id, ClientStatus::Running);
+            fixture.set_client_status(original.id, ClientStatus::Running);
             assert!(
                 fixture.evaluate("db").plan.is_none(),
                 "{status}, loss {disconnect}: it is not marked unknown again"
             );
-            fixture.set_node_status(single.node_id, NodeStatus::Ready);
+            fixture.set_node_status(original.node_id, NodeStatus::Ready);
             assert!(fixture.evaluate("db").plan.is_none(), "{status}, loss {disconnect}");
         }
     }
@@ -264,18 +265,18 @@ fn without_replace_no_replacement_is_placed_for_a_down_or_disconnected_node() {
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(2, |_, _| {});
-        let single = |fixture: &Fixture| {
+        let only_allocation = |fixture: &Fixture| {
             let live = fixture.live_allocations("db");
             assert_eq!(live.len(), 1, "{status}");
             live[0].clone()
         };
         fixture.register_and_evaluate(never_replaced("1"));
         fixture.mark_all_running("db");
-        let original = single(&fixture);
+        let original = only_allocation(&fixture);
         fixture.set_node_status(original.node_id, status);
         fixture.evaluate("db");
         assert_eq!(
-            (single(&fixture).id, single(&fixture).client_status),
+            (only_allocation(&fixture).id, only_allocation(&fixture).client_status),
             (original.id, ClientStatus::Unknown),
             "{status}"
         );
@@ -285,12 +286,12 @@ fn without_replace_no_replacement_is_placed_for_a_down_or_disconnected_node() {
 
         // The successor waits for the first allocation's disk, and gets it once that has stopped.
         fixture.register_and_evaluate(never_replaced("2"));
-        let successor = single(&fixture);
+        let successor = only_allocation(&fixture);
         assert_eq!(successor.previous_allocation, original.id);
         fixture.set_node_status(successor.node_id, status);
         fixture.evaluate("db");
         assert_eq!(
-            (single(&fixture).id, single(&fixture).client_status),
+            (only_allocation(&fixture).id, only_allocation(&fixture).client_status),
             (successor.id, ClientStatus::Unknown),
             "{status}"
         );
@@ -307,7 +308,8 @@ fn a_migration_requested_during_a_disconnect_waits_for_the_clients_report() {
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
     fixture.evaluate("web");
-    fixture.transition(original.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture
+        .set_desired_transition(original.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     fixture.set_node_status(original.node_id, NodeStatus::Ready);
     assert!(fixture.evaluate("web").plan.is_none(), "a successor placed now would not wait for its ephemeral disk");
     fixture.set_client_status(original.id, ClientStatus::Running);
@@ -395,7 +397,7 @@ fn an_original_of_an_older_version_continues_unless_its_replacement_is_healthy()
         fixture.set_health(replacement, healthy);
         if has_failed {
             let deployment = fixture.state.latest_deployment("default", "web").unwrap().id;
-            fixture.end_deployment(deployment, DeploymentStatus::Failed);
+            fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
         }
         fixture.set_node_status(original.node_id, NodeStatus::Ready);
         fixture.set_client_status(original.id, ClientStatus::Running);
@@ -478,9 +480,10 @@ fn the_replacement_of_a_reconnected_original_is_stopped_before_another_index() {
         fixture.evaluate("web");
         for id in [fixture.state.allocation(original.id).unwrap().next_allocation, other.id] {
             match migrates {
-                true => {
-                    fixture.transition(id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() })
-                }
+                true => fixture.set_desired_transition(
+                    id,
+                    DesiredTransition { migrate: Some(true), ..DesiredTransition::default() },
+                ),
                 false => fixture.set_client_status(id, ClientStatus::Failed),
             }
         }
@@ -500,11 +503,11 @@ fn the_replacement_of_a_reconnected_original_is_stopped_before_another_index() {
 fn count_can_be_lowered_while_a_node_is_disconnected() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
-    let two = disconnecting(2, true);
-    fixture.register_and_evaluate(two);
+    let job_with_two_allocations = disconnecting(2, true);
+    fixture.register_and_evaluate(job_with_two_allocations);
     fixture.mark_all_running("web");
-    let lost = fixture.live_allocations("web")[0].clone();
-    fixture.set_node_status(lost.node_id, NodeStatus::Disconnected);
+    let disconnected = fixture.live_allocations("web")[0].clone();
+    fixture.set_node_status(disconnected.node_id, NodeStatus::Disconnected);
     fixture.evaluate("web");
     fixture.register_and_evaluate(modified(disconnecting(1, true), |job| {
         drop(job.task_groups[0].tasks[0].env.insert("A".into(), "1".into()))
@@ -545,7 +548,7 @@ fn an_unknown_allocation_is_lost_after_its_timeout() {
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
-    let evaluation = fixture.evaluation("web", Trigger::NodeUpdate);
+    let evaluation = fixture.new_evaluation("web", Trigger::NodeUpdate);
     let outcome = fixture.dry_run(&evaluation);
     // The plan is applied slightly later, which is when the allocation is marked unknown.
     fixture.advance_clock(2);

@@ -105,12 +105,12 @@ impl Fixture {
         self.apply(Command::JobDeregister(command));
     }
 
-    pub fn end_deployment(&mut self, deployment_id: DeploymentId, status: DeploymentStatus) {
+    pub fn set_deployment_status(&mut self, deployment_id: DeploymentId, status: DeploymentStatus) {
         let update = DeploymentStatusUpdate { deployment_id, status, ..DeploymentStatusUpdate::default() };
         self.apply(Command::DeploymentStatus(DeploymentStatusSet { update, ..DeploymentStatusSet::default() }));
     }
 
-    pub fn evaluation(&mut self, job: &str, trigger: Trigger) -> Evaluation {
+    pub fn new_evaluation(&mut self, job: &str, trigger: Trigger) -> Evaluation {
         let mut id = [0xee; 16];
         id[8..].copy_from_slice(&self.next_number().to_be_bytes());
         let stored_job = self.state.job("default", job);
@@ -153,7 +153,7 @@ impl Fixture {
 
     /// Evaluates a job as after a registration.
     pub fn evaluate(&mut self, job: &str) -> Outcome {
-        let evaluation = self.evaluation(job, Trigger::JobRegister);
+        let evaluation = self.new_evaluation(job, Trigger::JobRegister);
         self.process(&evaluation)
     }
 
@@ -258,7 +258,7 @@ impl Fixture {
         }
     }
 
-    pub fn transition(&mut self, id: AllocationId, transition: DesiredTransition) {
+    pub fn set_desired_transition(&mut self, id: AllocationId, transition: DesiredTransition) {
         let transitions = vec![AllocationTransition { id, transition }];
         let command = AllocationDesiredTransitions { transitions, ..AllocationDesiredTransitions::default() };
         self.apply(Command::AllocationDesiredTransition(command));
@@ -334,14 +334,14 @@ pub fn modified(mut job: Job, configure: impl FnOnce(&mut Job)) -> Job {
 }
 
 /// An update strategy with this `max_parallel` and a progress deadline of 10 minutes.
-pub fn update(max_parallel: i64) -> Option<UpdateStrategy> {
+pub fn update_strategy(max_parallel: i64) -> Option<UpdateStrategy> {
     Some(UpdateStrategy { max_parallel, progress_deadline: Duration::from_secs(600), ..UpdateStrategy::default() })
 }
 
 /// A distinct version of a job, updated one allocation at a time.
 pub fn versioned(job: Job, value: &str) -> Job {
     modified(job, |job| {
-        job.task_groups[0].update = update(1);
+        job.task_groups[0].update = update_strategy(1);
         job.task_groups[0].tasks[0].env.insert("V".into(), value.into());
     })
 }

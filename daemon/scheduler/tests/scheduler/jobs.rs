@@ -6,7 +6,7 @@ use nomadd_model::{
     JobType, NodeStatus, Task, Trigger,
 };
 
-use crate::fixture::{Fixture, constraint, job, modified, update};
+use crate::fixture::{Fixture, constraint, job, modified, update_strategy};
 
 #[test]
 fn new_job_is_placed_with_indexes_from_zero() {
@@ -194,7 +194,7 @@ fn lost_allocation_is_replaced_once_under_the_same_name() {
     fixture.mark_all_running("web");
     let old = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(old.node_id, NodeStatus::Down);
-    let evaluation = fixture.evaluation("web", Trigger::NodeUpdate);
+    let evaluation = fixture.new_evaluation("web", Trigger::NodeUpdate);
     fixture.process(&evaluation);
     let new = fixture.live_allocations("web");
     assert_eq!(new.len(), 1);
@@ -213,7 +213,7 @@ fn failed_allocation_is_rescheduled_on_another_node_after_its_delay() {
     fixture.register_and_evaluate(job("web", 1));
     let old = fixture.live_allocations("web")[0].clone();
     fixture.set_client_status(old.id, ClientStatus::Failed);
-    let evaluation = fixture.evaluation("web", Trigger::RetryFailedAlloc);
+    let evaluation = fixture.new_evaluation("web", Trigger::RetryFailedAlloc);
     let outcome = fixture.process(&evaluation);
     let follow_up = &outcome.created[0];
     assert_eq!(follow_up.triggered_by, Trigger::Reschedule);
@@ -260,7 +260,7 @@ fn drained_allocation_is_migrated() {
     fixture.mark_all_running("web");
     let old = fixture.live_allocations("web")[0].clone();
     fixture.mark_ineligible(old.node_id);
-    fixture.transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture.set_desired_transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     let outcome = fixture.evaluate("web");
     assert_eq!(outcome.annotations.unwrap().desired_tg_updates["g"].migrate, 1);
     let new = fixture.live_allocations("web");
@@ -283,7 +283,8 @@ fn a_stopping_allocation_on_a_lost_node_is_lost_and_not_replaced_again() {
         fixture.mark_all_running("web");
         let old = fixture.live_allocations("web")[0].clone();
         fixture.mark_ineligible(old.node_id);
-        fixture.transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+        fixture
+            .set_desired_transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
         fixture.evaluate("web");
         let new = fixture.live_allocations("web")[0].id;
         if purged {
@@ -314,14 +315,14 @@ fn lost_allocation_is_replaced_after_stop_on_client_after() {
                 replace: true,
                 ..DisconnectStrategy::default()
             });
-            group.update = update(1);
+            group.update = update_strategy(1);
         }));
         fixture.mark_all_running("db");
         let deployment = fixture.state.latest_deployment("default", "db").unwrap().id;
-        fixture.end_deployment(deployment, DeploymentStatus::Failed);
+        fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
         let old = fixture.live_allocations("db")[0].clone();
         fixture.set_node_status(old.node_id, NodeStatus::Down);
-        let evaluation = fixture.evaluation("db", Trigger::NodeUpdate);
+        let evaluation = fixture.new_evaluation("db", Trigger::NodeUpdate);
         let outcome = fixture.dry_run(&evaluation);
         // The plan is applied slightly later, which is when the allocation is marked lost.
         fixture.advance_clock(1);
@@ -386,7 +387,7 @@ fn a_migration_without_capacity_gets_its_successor_later() {
     fixture.mark_all_running("web");
     let old = fixture.live_allocations("web")[0].clone();
     fixture.mark_ineligible(old.node_id);
-    fixture.transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture.set_desired_transition(old.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     fixture.evaluate("web");
     fixture.report_killed(old.id);
     assert!(fixture.live_allocations("web").is_empty());
@@ -407,11 +408,11 @@ fn sticky_allocations_are_placed_before_those_that_must_move() {
     let old = fixture.live_allocations("db");
     let migrate_transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
     fixture.mark_ineligible(old[0].node_id);
-    fixture.transition(old[0].id, migrate_transition.clone());
+    fixture.set_desired_transition(old[0].id, migrate_transition.clone());
     fixture.evaluate("db");
     fixture.report_killed(old[0].id);
     // The first allocation must move, and would take the node of the second, which is only replaced.
-    fixture.transition(old[1].id, migrate_transition);
+    fixture.set_desired_transition(old[1].id, migrate_transition);
     fixture.evaluate("db");
     let live = fixture.live_allocations("db");
     assert_eq!((live.len(), live[0].previous_allocation, live[0].node_id), (1, old[1].id, old[1].node_id));
@@ -451,7 +452,7 @@ fn a_removed_group_is_stopped_and_a_new_one_placed() {
 fn every_evaluation_of_a_service_job_links_to_its_newest_deployment() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, _| {});
-    let web = modified(job("web", 1), |job| job.task_groups[0].update = update(1));
+    let web = modified(job("web", 1), |job| job.task_groups[0].update = update_strategy(1));
     let deployment = fixture.register_and_evaluate(web).plan.unwrap().deployment.unwrap();
     fixture.set_health(fixture.live_allocations("web")[0].id, true);
     fixture.evaluate("web");

@@ -28,7 +28,7 @@ fn register_nodes(fixture: &mut Fixture, nodes: &[NodeId], has_plugin: bool) {
 }
 
 /// A system job that needs the plugin and is updated on one node at a time.
-fn proxy(value: &str) -> Job {
+fn proxy_job(value: &str) -> Job {
     modified(versioned(job("proxy", 1), value), |job| {
         job.kind = JobType::System;
         job.task_groups[0].reschedule_policy = None;
@@ -41,7 +41,7 @@ fn healthy_cluster(count: usize) -> (Fixture, Vec<NodeId>) {
     let mut fixture = Fixture::new();
     let nodes = fixture.add_nodes(count, |_, _| {});
     register_nodes(&mut fixture, &nodes, true);
-    fixture.register_and_evaluate(proxy("0"));
+    fixture.register_and_evaluate(proxy_job("0"));
     fixture.mark_all_healthy("proxy");
     fixture.evaluate("proxy");
     (fixture, nodes)
@@ -57,7 +57,7 @@ fn versions(fixture: &Fixture) -> Vec<u64> {
 fn update_waits_for_nodes_that_are_infeasible_for_both_versions() {
     let (mut fixture, nodes) = healthy_cluster(2);
     register_nodes(&mut fixture, &nodes, false);
-    let outcome = fixture.register_and_evaluate(proxy("1"));
+    let outcome = fixture.register_and_evaluate(proxy_job("1"));
     assert_eq!((versions(&fixture), outcome.evaluation.queued_allocations["g"]), (vec![0, 0], 2));
     assert!(fixture.evaluate("proxy").plan.is_none());
     let deployment = fixture.state.latest_deployment("default", "proxy").unwrap();
@@ -66,7 +66,7 @@ fn update_waits_for_nodes_that_are_infeasible_for_both_versions() {
     fixture.evaluate("proxy");
     assert_eq!(versions(&fixture), [0, 1]);
     // A version that excludes the nodes stops its allocations there.
-    fixture.register_and_evaluate(modified(proxy("2"), |job| {
+    fixture.register_and_evaluate(modified(proxy_job("2"), |job| {
         job.constraints.push(constraint("${attr.kernel.name}", "=", "plan9"))
     }));
     assert!(fixture.live_allocations("proxy").is_empty());
@@ -76,7 +76,7 @@ fn update_waits_for_nodes_that_are_infeasible_for_both_versions() {
 fn nodes_that_recover_after_the_deployment_finished_are_all_updated() {
     let (mut fixture, nodes) = healthy_cluster(3);
     register_nodes(&mut fixture, &nodes[1..], false);
-    fixture.register_and_evaluate(proxy("1"));
+    fixture.register_and_evaluate(proxy_job("1"));
     let first = fixture.live_allocations("proxy").into_iter().find(|alloc| alloc.job_version == 1).unwrap();
     fixture.set_health(first.id, true);
     fixture.evaluate("proxy");
@@ -95,7 +95,7 @@ fn nodes_that_recover_after_the_deployment_finished_are_all_updated() {
 fn update_stops_allocations_on_nodes_excluded_by_an_operator() {
     let (mut fixture, nodes) = healthy_cluster(2);
     register_nodes(&mut fixture, &nodes, false);
-    fixture.register_and_evaluate(modified(proxy("1"), |job| {
+    fixture.register_and_evaluate(modified(proxy_job("1"), |job| {
         job.constraints.push(constraint("${attr.kernel.name}", "=", "plan9"))
     }));
     assert!(fixture.live_allocations("proxy").is_empty(), "excluded by a new constraint");
@@ -103,7 +103,7 @@ fn update_stops_allocations_on_nodes_excluded_by_an_operator() {
     let mut fixture = Fixture::new();
     let node = fixture.add_node(|node| drop(node.meta.insert("role".into(), "proxy".into())));
     let role = constraint("${meta.role}", "=", "proxy");
-    let constrained = |value: &str| modified(proxy(value), |job| job.constraints = vec![role.clone()]);
+    let constrained = |value: &str| modified(proxy_job(value), |job| job.constraints = vec![role.clone()]);
     fixture.register_and_evaluate(constrained("0"));
     assert_eq!(versions(&fixture), [0]);
     update_node(&mut fixture, node, |node| drop(node.meta.insert("role".into(), "db".into())));
@@ -114,10 +114,10 @@ fn update_stops_allocations_on_nodes_excluded_by_an_operator() {
 #[test]
 fn agent_restart_does_not_roll_out_a_failed_version() {
     let (mut fixture, nodes) = healthy_cluster(2);
-    let deployment = fixture.register_and_evaluate(proxy("1")).plan.unwrap().deployment.unwrap().id;
+    let deployment = fixture.register_and_evaluate(proxy_job("1")).plan.unwrap().deployment.unwrap().id;
     let failed = fixture.live_allocations("proxy").into_iter().find(|alloc| alloc.job_version == 1).unwrap();
     fixture.set_health(failed.id, false);
-    fixture.end_deployment(deployment, DeploymentStatus::Failed);
+    fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
     let other = nodes.into_iter().find(|node| *node != failed.node_id).unwrap();
     for has_plugin in [false, true] {
         register_nodes(&mut fixture, &[other], has_plugin);
@@ -136,7 +136,8 @@ fn system_allocation_links_to_its_predecessor_after_node_loss_or_migration() {
     fixture.evaluate("proxy");
     let second = fixture.live_allocations("proxy")[0].clone();
     assert_eq!(second.previous_allocation, first);
-    fixture.transition(second.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
+    fixture
+        .set_desired_transition(second.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() });
     fixture.evaluate("proxy");
     assert_eq!(fixture.live_allocations("proxy")[0].previous_allocation, second.id);
 }

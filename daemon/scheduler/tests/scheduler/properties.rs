@@ -12,7 +12,7 @@ use nomadd_scheduler::fleet::{capacity, is_ready};
 use nomadd_scheduler::{Context, Outcome, Scheduler, process};
 use proptest::prelude::*;
 
-use crate::fixture::{Fixture, constraint, job, update};
+use crate::fixture::{Fixture, constraint, job, update_strategy};
 
 #[derive(Debug, Clone)]
 struct NodeSpec {
@@ -34,7 +34,7 @@ struct JobSpec {
     affinity: bool,
     static_port: bool,
     dynamic_ports: usize,
-    parallel: i64,
+    max_parallel: i64,
     version: u8,
     disconnect: u8,
 }
@@ -67,7 +67,7 @@ fn job_spec() -> impl Strategy<Value = JobSpec> {
         (prop::bool::weighted(0.2), 0..3usize, 0..3i64, 0..3u8, 0..3u8),
     )
         .prop_map(|((count, cpu, memory), (constrained, distinct, spread, affinity), tail)| {
-            let (static_port, dynamic_ports, parallel, version, disconnect) = tail;
+            let (static_port, dynamic_ports, max_parallel, version, disconnect) = tail;
             JobSpec {
                 count,
                 cpu,
@@ -78,7 +78,7 @@ fn job_spec() -> impl Strategy<Value = JobSpec> {
                 affinity,
                 static_port,
                 dynamic_ports,
-                parallel,
+                max_parallel,
                 version,
                 disconnect,
             }
@@ -114,8 +114,8 @@ fn build_job(id: u8, spec: &JobSpec) -> Job {
     group.tasks[0].resources.cpu = spec.cpu;
     group.tasks[0].resources.memory_mb = spec.memory;
     group.tasks[0].env.insert("V".into(), spec.version.to_string());
-    if spec.parallel > 0 && built.kind != JobType::Batch {
-        group.update = update(spec.parallel);
+    if spec.max_parallel > 0 && built.kind != JobType::Batch {
+        group.update = update_strategy(spec.max_parallel);
     }
     if spec.static_port || spec.dynamic_ports > 0 {
         let port = |label: String, value| Port { label, value, ..Port::default() };
@@ -197,7 +197,7 @@ fn check_constraints(fixture: &Fixture, job: &Job, outcome: &Outcome) {
 }
 
 fn evaluate_and_check(fixture: &mut Fixture, id: &str, trigger: Trigger) {
-    let evaluation = fixture.evaluation(id, trigger);
+    let evaluation = fixture.new_evaluation(id, trigger);
     let context = Context { now: fixture.now, seed: fixture.seed + 1 };
     let fresh = process(&fixture.state, &evaluation, &context);
     let repeated = Scheduler::default().process(&fixture.state, &evaluation, &context);
@@ -212,7 +212,7 @@ fn evaluate_and_check(fixture: &mut Fixture, id: &str, trigger: Trigger) {
         let queued: i64 = outcome.evaluation.queued_allocations.values().sum();
         assert_eq!(queued > 0, outcome.created.iter().any(|created| created.triggered_by == Trigger::QueuedAllocs));
     }
-    let second = fixture.evaluation(id, trigger);
+    let second = fixture.new_evaluation(id, trigger);
     let second = fixture.dry_run(&second);
     assert!(
         second.plan.is_none(),
@@ -223,24 +223,24 @@ fn evaluate_and_check(fixture: &mut Fixture, id: &str, trigger: Trigger) {
 }
 
 fn apply_step(fixture: &mut Fixture, nodes: &[nomadd_model::NodeId], step: Step) {
-    let name = |id: u8| format!("j{id}");
+    let job_name = |id: u8| format!("j{id}");
     match step {
         Step::Run(id, spec) => {
-            let before: BTreeSet<_> = fixture.live_allocations(&name(id)).iter().map(|alloc| alloc.id).collect();
-            let old = fixture.state.job("default", &name(id)).cloned();
+            let before: BTreeSet<_> = fixture.live_allocations(&job_name(id)).iter().map(|alloc| alloc.id).collect();
+            let old = fixture.state.job("default", &job_name(id)).cloned();
             let new = fixture.register(build_job(id, &spec));
-            evaluate_and_check(fixture, &name(id), Trigger::JobRegister);
+            evaluate_and_check(fixture, &job_name(id), Trigger::JobRegister);
             let unchanged = old.is_some_and(|old| old.version == new.version && !old.stop);
             if unchanged {
-                let after: BTreeSet<_> = fixture.live_allocations(&name(id)).iter().map(|alloc| alloc.id).collect();
+                let after: BTreeSet<_> = fixture.live_allocations(&job_name(id)).iter().map(|alloc| alloc.id).collect();
                 assert!(before.is_subset(&after), "the same job moved its allocations");
             }
         }
         Step::Stop(id) => {
-            if fixture.state.job("default", &name(id)).is_some() {
-                fixture.stop(&name(id));
-                evaluate_and_check(fixture, &name(id), Trigger::JobDeregister);
-                assert!(fixture.live_allocations(&name(id)).is_empty());
+            if fixture.state.job("default", &job_name(id)).is_some() {
+                fixture.stop(&job_name(id));
+                evaluate_and_check(fixture, &job_name(id), Trigger::JobDeregister);
+                assert!(fixture.live_allocations(&job_name(id)).is_empty());
             }
         }
         Step::NodeDown(index) => {
@@ -251,16 +251,16 @@ fn apply_step(fixture: &mut Fixture, nodes: &[nomadd_model::NodeId], step: Step)
         }
         Step::Ineligible(index) => change_node(fixture, nodes, index, |fixture, id| fixture.mark_ineligible(id)),
         Step::Fail(id) => {
-            if let Some(alloc) = fixture.live_allocations(&name(id)).first() {
+            if let Some(alloc) = fixture.live_allocations(&job_name(id)).first() {
                 fixture.set_client_status(alloc.id, ClientStatus::Failed);
-                evaluate_and_check(fixture, &name(id), Trigger::RetryFailedAlloc);
+                evaluate_and_check(fixture, &job_name(id), Trigger::RetryFailedAlloc);
             }
         }
         Step::Drain(id) => {
-            if let Some(alloc) = fixture.live_allocations(&name(id)).first() {
+            if let Some(alloc) = fixture.live_allocations(&job_name(id)).first() {
                 let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
-                fixture.transition(alloc.id, transition);
-                evaluate_and_check(fixture, &name(id), Trigger::NodeDrain);
+                fixture.set_desired_transition(alloc.id, transition);
+                evaluate_and_check(fixture, &job_name(id), Trigger::NodeDrain);
             }
         }
         Step::Disconnect(index) => {
@@ -273,11 +273,11 @@ fn apply_step(fixture: &mut Fixture, nodes: &[nomadd_model::NodeId], step: Step)
                 fixture.set_client_status(alloc.id, ClientStatus::Running);
             }
         }),
-        Step::MarkAllRunning(id) => fixture.mark_all_running(&name(id)),
+        Step::MarkAllRunning(id) => fixture.mark_all_running(&job_name(id)),
         Step::MarkAllHealthy(id) => {
-            fixture.mark_all_healthy(&name(id));
-            if fixture.state.job("default", &name(id)).is_some() {
-                evaluate_and_check(fixture, &name(id), Trigger::DeploymentWatcher);
+            fixture.mark_all_healthy(&job_name(id));
+            if fixture.state.job("default", &job_name(id)).is_some() {
+                evaluate_and_check(fixture, &job_name(id), Trigger::DeploymentWatcher);
             }
         }
         Step::AdvanceClock(seconds) => {

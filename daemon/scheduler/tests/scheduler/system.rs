@@ -9,7 +9,7 @@ use nomadd_model::{
 use nomadd_scheduler::Outcome;
 use nomadd_state::{Command, NodeRegister, SchedulerConfigurationSet};
 
-use crate::fixture::{Fixture, constraint, disconnect, job, static_port, update};
+use crate::fixture::{Fixture, constraint, disconnect, job, static_port, update_strategy};
 
 fn system_job(id: &str) -> Job {
     let mut system = job(id, 1);
@@ -18,7 +18,7 @@ fn system_job(id: &str) -> Job {
     system
 }
 
-fn only_linux(job: &mut Job) {
+fn require_linux(job: &mut Job) {
     job.constraints.push(constraint("${attr.kernel.name}", "=", "linux"));
 }
 
@@ -57,7 +57,7 @@ fn cluster_with_disconnect_job() -> (Fixture, Arc<Allocation>) {
 fn an_unknown_allocation_of_a_system_job_is_lost_after_its_timeout() {
     let (mut fixture, alloc) = cluster_with_disconnect_job();
     fixture.set_node_status(alloc.node_id, NodeStatus::Disconnected);
-    let evaluation = fixture.evaluation("agent", Trigger::NodeUpdate);
+    let evaluation = fixture.new_evaluation("agent", Trigger::NodeUpdate);
     let outcome = fixture.dry_run(&evaluation);
     // The plan is applied slightly later, which is when the allocation is marked unknown.
     fixture.advance_clock(2);
@@ -161,13 +161,13 @@ fn filtered_nodes_fail_a_placement_only_if_no_node_is_feasible() {
         }
     });
     let mut agent = system_job("agent");
-    only_linux(&mut agent);
+    require_linux(&mut agent);
     let outcome = fixture.register_and_evaluate(agent);
     assert_eq!(fixture.live_allocations("agent").len(), 1);
     assert!(outcome.evaluation.failed_tg_allocs.is_empty());
 
     let mut infeasible = system_job("none");
-    only_linux(&mut infeasible);
+    require_linux(&mut infeasible);
     infeasible.constraints[0].r_target = "windows".into();
     let outcome = fixture.register_and_evaluate(infeasible);
     let metric = &outcome.evaluation.failed_tg_allocs["g"];
@@ -251,8 +251,8 @@ fn system_deployment_succeeds_and_updates_one_node_at_a_time() {
     for allocation in fixture.live_allocations("agent") {
         fixture.set_health(allocation.id, true);
     }
-    let done = fixture.evaluate("agent").plan.unwrap();
-    assert_eq!(done.deployment_updates[0].status, DeploymentStatus::Successful);
+    let final_plan = fixture.evaluate("agent").plan.unwrap();
+    assert_eq!(final_plan.deployment_updates[0].status, DeploymentStatus::Successful);
     agent.task_groups[0].tasks[0].env.insert("A".into(), "b".into());
     let outcome = fixture.register_and_evaluate(agent);
     assert_eq!(outcome.annotations.unwrap().desired_tg_updates["g"].destructive_update, 1);
@@ -266,7 +266,7 @@ fn system_deployment_succeeds_and_updates_one_node_at_a_time() {
 
 fn rolling_system_job(id: &str) -> Job {
     let mut agent = system_job(id);
-    agent.task_groups[0].update = update(1);
+    agent.task_groups[0].update = update_strategy(1);
     agent
 }
 
@@ -275,14 +275,14 @@ fn full_node_does_not_block_a_deployment() {
     let mut fixture = Fixture::new();
     let nodes =
         fixture.add_nodes(3, |index, node| node.node_resources.memory.memory_mb = if index == 0 { 100 } else { 1_000 });
-    let desired = |outcome: Outcome| outcome.plan.unwrap().deployment.unwrap().task_groups["g"].desired_total;
-    assert_eq!(desired(fixture.register_and_evaluate(rolling_system_job("agent"))), 2);
+    let desired_total = |outcome: Outcome| outcome.plan.unwrap().deployment.unwrap().task_groups["g"].desired_total;
+    assert_eq!(desired_total(fixture.register_and_evaluate(rolling_system_job("agent"))), 2);
     fixture.set_node_status(nodes[1], NodeStatus::Down);
-    assert_eq!(desired(fixture.evaluate("agent")), 1, "a node that goes down is not counted either");
+    assert_eq!(desired_total(fixture.evaluate("agent")), 1, "a node that goes down is not counted either");
     fixture.set_health(fixture.live_allocations("agent")[0].id, true);
-    let done = fixture.evaluate("agent");
-    assert_eq!(done.plan.unwrap().deployment_updates[0].status, DeploymentStatus::Successful);
-    assert_eq!(done.evaluation.queued_allocations["g"], 1);
+    let final_outcome = fixture.evaluate("agent");
+    assert_eq!(final_outcome.plan.unwrap().deployment_updates[0].status, DeploymentStatus::Successful);
+    assert_eq!(final_outcome.evaluation.queued_allocations["g"], 1);
 
     // If the update does not fit on one node, it continues on the next.
     let mut larger = rolling_system_job("agent");
@@ -301,7 +301,7 @@ fn system_job_is_placed_on_new_nodes_after_its_deployment_failed() {
     let mut fixture = Fixture::new();
     let nodes = fixture.add_nodes(2, |_, _| {});
     let deployment = fixture.register_and_evaluate(rolling_system_job("agent")).plan.unwrap().deployment.unwrap().id;
-    fixture.end_deployment(deployment, DeploymentStatus::Failed);
+    fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
     fixture.set_node_status(nodes[0], NodeStatus::Down);
     fixture.evaluate("agent");
     fixture.set_node_status(nodes[0], NodeStatus::Ready);
@@ -317,7 +317,7 @@ fn a_system_allocation_of_a_lost_node_is_lost_and_not_replaced() {
     fixture.register_and_evaluate(system_job("agent"));
     fixture.mark_all_running("agent");
     fixture.set_node_status(nodes[0], NodeStatus::Down);
-    let evaluation = fixture.evaluation("agent", Trigger::NodeUpdate);
+    let evaluation = fixture.new_evaluation("agent", Trigger::NodeUpdate);
     fixture.process(&evaluation);
     assert_eq!(fixture.live_allocations("agent").len(), 1);
     fixture.set_node_status(nodes[0], NodeStatus::Ready);
@@ -424,13 +424,13 @@ fn a_static_port_is_preempted_from_a_lower_priority_job() {
         job.task_groups[0].networks = static_port("http", value);
         job
     };
-    let with_port = |id: &str, priority| job_with_port(id, priority, 8080);
+    let job_with_port_8080 = |id: &str, priority| job_with_port(id, priority, 8080);
     fixture.register_and_evaluate(job_with_port("lowest", 10, 8081));
-    fixture.register_and_evaluate(with_port("low", 20));
-    let outcome = fixture.register_and_evaluate(with_port("peer", 25));
+    fixture.register_and_evaluate(job_with_port_8080("low", 20));
+    let outcome = fixture.register_and_evaluate(job_with_port_8080("peer", 25));
     let metric = &outcome.evaluation.failed_tg_allocs["g"];
     assert_eq!(metric.dimension_exhausted["network: reserved port collision http=8080"], 1);
-    fixture.register_and_evaluate(with_port("high", 80));
+    fixture.register_and_evaluate(job_with_port_8080("high", 80));
     assert_eq!((fixture.live_allocations("low").len(), fixture.live_allocations("high").len()), (0, 1));
     assert_eq!(fixture.live_allocations("lowest").len(), 1, "it has another port");
 }

@@ -163,7 +163,7 @@ fn each_allocation_waits_for_the_csi_volume_of_its_index() {
 fn a_node_needs_a_healthy_plugin_within_the_topology() {
     let mut fixture = upgraded_cluster();
     let zone = || CSITopology { segments: [("zone".to_owned(), "a".to_owned())].into() };
-    let missing = fixture.add_node(|node| {
+    let without_plugin = fixture.add_node(|node| {
         add_plugins(node);
         node.csi_node_plugins.clear();
     });
@@ -176,16 +176,16 @@ fn a_node_needs_a_healthy_plugin_within_the_topology() {
     assert_eq!(
         filter_reasons(&fixture.register_and_evaluate(job_with_volume("db", 1, volume_request("csi", "v")))),
         [
-            format!("CSI plugin p is missing from client {missing}"),
+            format!("CSI plugin p is missing from client {without_plugin}"),
             format!("CSI plugin p is unhealthy on client {unhealthy}"),
             "did not meet topology requirement".to_owned()
         ]
     );
     assert_explains(&fixture, "db", &["1 of 3 nodes have an unhealthy CSI plugin p: probe failed", "plugin status p"]);
-    let inside =
+    let in_topology =
         fixture.add_node(|node| node_plugin(node).node_info.as_mut().unwrap().accessible_topology = Some(zone()));
     fixture.evaluate("db");
-    assert_eq!(nodes_of(&fixture, "db"), [inside]);
+    assert_eq!(nodes_of(&fixture, "db"), [in_topology]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use nomadd_model::{
 use nomadd_scheduler::why;
 use nomadd_state::{AllocationClientUpdate, Command, EvaluationUpsert};
 
-use crate::fixture::{Fixture, constraint, disconnecting, job, modified, static_port, update};
+use crate::fixture::{Fixture, constraint, disconnecting, job, modified, static_port, update_strategy};
 
 pub fn explain(fixture: &Fixture, id: &str) -> String {
     let job = fixture.state.job("default", id).unwrap();
@@ -191,7 +191,7 @@ fn a_new_version_is_explained_while_the_old_one_runs() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, node| node.name = "n".into());
     let mut web = job("web", 3);
-    web.task_groups[0].update = update(1);
+    web.task_groups[0].update = update_strategy(1);
     fixture.register_and_evaluate(web.clone());
     fixture.mark_all_running("web");
     web.task_groups[0].tasks[0].resources.memory_mb = 900_000;
@@ -220,7 +220,7 @@ fn a_blocked_evaluation_is_reported_although_all_allocations_run() {
     fixture.add_nodes(1, |_, _| {});
     fixture.register_and_evaluate(job("web", 1));
     fixture.mark_all_running("web");
-    let mut blocked = fixture.evaluation("web", Trigger::MaxPlans);
+    let mut blocked = fixture.new_evaluation("web", Trigger::MaxPlans);
     blocked.status = EvaluationStatus::Blocked;
     fixture.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![blocked] }));
     let text = explain(&fixture, "web");
@@ -239,7 +239,7 @@ fn pending_task_reports_its_last_failure_and_suggests_logs_only_if_it_ran() {
     fixture.add_nodes(1, |_, _| {});
     fixture.register_and_evaluate(job("web", 1));
     let id = fixture.live_allocations("web")[0].id;
-    let (short, now) = (id.short(), fixture.now);
+    let (short_id, now) = (id.short(), fixture.now);
     let event = |kind| TaskEvent::new(kind, now);
     let failure = event(TaskEventKind::DriverFailure).with_detail(detail::DRIVER_ERROR, "port 80 is taken");
     let events = vec![failure, event(TaskEventKind::Restarting), event(TaskEventKind::AllocUnhealthy)];
@@ -247,14 +247,14 @@ fn pending_task_reports_its_last_failure_and_suggests_logs_only_if_it_ran() {
     report_task_state(&mut fixture, id, task.clone());
     assert_eq!(
         explain(&fixture, "web"),
-        format!("g: 0 of 1 are running\n- allocation {short}: task t has not started: port 80 is taken")
+        format!("g: 0 of 1 are running\n- allocation {short_id}: task t has not started: port 80 is taken")
     );
     report_task_state(&mut fixture, id, TaskState { started_at: now, ..task });
     assert_eq!(
         explain(&fixture, "web"),
         format!(
-            "g: 0 of 1 are running\n- allocation {short}: task t is restarting: port 80 is taken\n\
-             > check its logs: `nomadctl alloc logs -stdout -stderr {short} t`"
+            "g: 0 of 1 are running\n- allocation {short_id}: task t is restarting: port 80 is taken\n\
+             > check its logs: `nomadctl alloc logs -stdout -stderr {short_id} t`"
         )
     );
 }
@@ -267,11 +267,11 @@ fn suggests_purging_a_disconnected_node() {
     fixture.mark_all_running("web");
     fixture.set_node_status(node, NodeStatus::Disconnected);
     fixture.evaluate("web");
-    let short = fixture.live_allocations("web")[0].id.short();
+    let short_id = fixture.live_allocations("web")[0].id.short();
     assert_eq!(
         explain(&fixture, "web"),
         format!(
-            "g: 0 of 1 are running\n- allocation {short} is unknown: node n is disconnected\n\
+            "g: 0 of 1 are running\n- allocation {short_id} is unknown: node n is disconnected\n\
              > if its host is permanently gone, `nomadctl operator api -X PUT /v1/node/{node}/purge` reschedules its work \
              elsewhere now"
         )
@@ -294,12 +294,12 @@ fn identical_reasons_are_reported_once() {
 fn a_never_healthy_allocation_of_a_failed_deployment_is_reported_as_final() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update(2)));
+    fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update_strategy(2)));
     let [once_healthy, never_healthy] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(once_healthy, true);
     fixture.set_health(never_healthy, false);
     let deployment = fixture.state.latest_deployment("default", "web").unwrap().id;
-    fixture.end_deployment(deployment, DeploymentStatus::Failed);
+    fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
     fixture.set_client_status(once_healthy, ClientStatus::Failed);
     fixture.set_client_status(never_healthy, ClientStatus::Failed);
     let text = explain(&fixture, "web");
@@ -316,11 +316,11 @@ fn re_evaluation_is_not_advised_if_a_failed_deployment_blocks_placement() {
     for (healthy, expected) in [(true, "the job has not been re-evaluated"), (false, "the deployment has failed")] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 300);
-        fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update(2)));
+        fixture.register_and_evaluate(modified(job("web", 2), |job| job.task_groups[0].update = update_strategy(2)));
         let first = fixture.live_allocations("web")[0].id;
         fixture.set_health(first, healthy);
         let deployment = fixture.state.latest_deployment("default", "web").unwrap().id;
-        fixture.end_deployment(deployment, DeploymentStatus::Failed);
+        fixture.set_deployment_status(deployment, DeploymentStatus::Failed);
         fixture.add_nodes(1, |_, _| {});
         let text = explain(&fixture, "web");
         assert!(text.contains("1 nodes have capacity now, ") && text.contains(expected), "{text}");

@@ -78,57 +78,57 @@ fn merge(method: &mut AclAuthMethod, old: &AclAuthMethod) {
 }
 
 fn validate(method: &AclAuthMethod, limits: &AclConfig) -> ValidationErrors {
-    let mut problems = ValidationErrors::default();
-    problems.check_name(&method.name);
+    let mut errors = ValidationErrors::default();
+    errors.check_name(&method.name);
     if !matches!(method.token_locality.as_str(), "local" | "global") {
-        problems.push(format!("invalid token locality '{}': use local or global", method.token_locality));
+        errors.push(format!("invalid token locality '{}': use local or global", method.token_locality));
     }
     if !matches!(method.kind.as_str(), JWT | OIDC) {
-        problems.push(format!("invalid token type '{}': use {JWT} or {OIDC}", method.kind));
+        errors.push(format!("invalid token type '{}': use {JWT} or {OIDC}", method.kind));
     }
     let (ttl, min, max) = (method.max_token_ttl.0, limits.min_token_ttl, limits.max_token_ttl);
     if ttl < min || ttl > max {
-        problems.push(format!("invalid MaxTokenTTL value '{ttl}' (should be between {min} and {max})"));
+        errors.push(format!("invalid MaxTokenTTL value '{ttl}' (should be between {min} and {max})"));
     }
     let Some(config) = &method.config else {
-        problems.push("invalid config: missing auth method Config");
-        return problems;
+        errors.push("invalid config: missing auth method Config");
+        return errors;
     };
-    let mut config_problems = ValidationErrors::default();
-    validate_config(&method.kind, config, &mut config_problems);
-    for problem in config_problems.0 {
-        problems.push(format!("invalid config: {problem}"));
+    let mut config_errors = ValidationErrors::default();
+    validate_config(&method.kind, config, &mut config_errors);
+    for message in config_errors.0 {
+        errors.push(format!("invalid config: {message}"));
     }
     let is_mapped =
         |name: &str| config.claim_mappings.values().any(|mapped| name.strip_prefix("value.") == Some(mapped));
-    problems.push_if(
+    errors.push_if(
         login::token_name(method, |name| is_mapped(name).then(String::new)).is_none(),
         "TokenNameFormat may refer only to ${auth_method_type}, ${auth_method_name} and ${value.NAME} of ClaimMappings",
     );
-    problems
+    errors
 }
 
-fn validate_config(kind: &str, config: &AclAuthMethodConfig, problems: &mut ValidationErrors) {
+fn validate_config(kind: &str, config: &AclAuthMethodConfig, errors: &mut ValidationErrors) {
     if kind == OIDC {
-        problems.push_if(config.oidc_discovery_url.is_empty(), "missing OIDCDiscoveryURL");
-        problems.push_if(config.oidc_client_id.is_empty(), "missing OIDCClientID");
-        problems.push_if(config.allowed_redirect_uris.is_empty(), "missing AllowedRedirectURIs");
-        problems.push_if(
+        errors.push_if(config.oidc_discovery_url.is_empty(), "missing OIDCDiscoveryURL");
+        errors.push_if(config.oidc_client_id.is_empty(), "missing OIDCClientID");
+        errors.push_if(config.allowed_redirect_uris.is_empty(), "missing AllowedRedirectURIs");
+        errors.push_if(
             config.oidc_client_assertion.is_some(),
             "OIDCClientAssertion is not supported: authenticate with OIDCClientSecret, or with OIDCEnablePKCE alone",
         );
     } else if kind == JWT {
-        let sources = [
+        let source_is_unset = [
             config.jwt_validation_pub_keys.is_empty(),
             config.jwks_url.is_empty(),
             config.oidc_discovery_url.is_empty(),
         ];
-        problems.push_if(
-            sources.into_iter().filter(|is_empty| !is_empty).count() != 1,
+        errors.push_if(
+            source_is_unset.into_iter().filter(|is_empty| !is_empty).count() != 1,
             "JWT auth method requires exactly one of JWTValidationPubKeys, JWKSURL and OIDCDiscoveryURL",
         );
     }
     if let Err(error) = nomadd_auth::check_config(config) {
-        problems.push(error.to_string());
+        errors.push(error.to_string());
     }
 }

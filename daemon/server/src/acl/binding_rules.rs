@@ -35,9 +35,9 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Endp
         }
         None => rule.id = random_id()?,
     }
-    let mut problems = ValidationErrors::default();
-    problems.push_if(rule.auth_method.is_empty(), "auth method is missing");
-    problems.finish("binding rule")?;
+    let mut errors = ValidationErrors::default();
+    errors.push_if(rule.auth_method.is_empty(), "auth method is missing");
+    errors.finish("binding rule")?;
     let method = state.acl_auth_method(&rule.auth_method);
     let method =
         method.ok_or_else(|| EndpointError::bad_request(format!("ACL auth method {} not found", rule.auth_method)))?;
@@ -92,28 +92,28 @@ fn merge(rule: &mut AclBindingRule, old: &AclBindingRule) -> EndpointResult<()> 
 }
 
 fn validate(rule: &AclBindingRule, method: &AclAuthMethod) -> ValidationErrors {
-    let mut problems = ValidationErrors::default();
-    problems.check_description(&rule.description);
+    let mut errors = ValidationErrors::default();
+    errors.check_description(&rule.description);
     match rule.bind_type.as_str() {
-        "" => problems.push("bind type is missing"),
-        MANAGEMENT => problems.push_if(!rule.bind_name.is_empty(), "bind name should be empty"),
-        ROLE | POLICY if rule.bind_name.is_empty() => problems.push("bind name is missing"),
+        "" => errors.push("bind type is missing"),
+        MANAGEMENT => errors.push_if(!rule.bind_name.is_empty(), "bind name should be empty"),
+        ROLE | POLICY if rule.bind_name.is_empty() => errors.push("bind name is missing"),
         ROLE | POLICY => {
             let mappings = || method.config.iter().flat_map(|config| config.claim_mappings.values());
             let sample = |name: &str| {
                 mappings().any(|mapped| name.strip_prefix("value.") == Some(mapped)).then(|| "x".to_owned())
             };
-            problems.push_if(
+            errors.push_if(
                 !interpolate(&rule.bind_name, sample).is_some_and(|name| is_name(&name)),
                 "bind name is invalid: use letters, digits, dashes, and ${value.NAME} of the auth method's ClaimMappings",
             );
         }
-        other => problems.push(format!("unsupported bind type: {other:?}")),
+        other => errors.push(format!("unsupported bind type: {other:?}")),
     }
     if !rule.selector.trim().is_empty()
         && let Err(error) = Filter::parse(&rule.selector)
     {
-        problems.push(format!("selector is invalid: {error}"));
+        errors.push(format!("selector is invalid: {error}"));
     }
-    problems
+    errors
 }

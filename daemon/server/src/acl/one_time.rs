@@ -32,13 +32,14 @@ pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointR
 /// Deletes a one-time token and returns the token that it refers to.
 pub async fn exchange_one_time_token(server: &Server, secret: &str) -> EndpointResult<(u64, AclToken)> {
     let (_guard, state) = begin_write(server).await?;
-    let found = state.one_time_token(secret).filter(|found| found.expires_at > server.now());
-    let found = found.ok_or_else(|| denied("Permission denied: the one-time token is unknown, used or expired"))?;
-    let token = state.acl_token(&found.accessor_id).ok_or_else(|| denied(TokenRefusal::NotFound.message()))?;
+    let one_time_token = state.one_time_token(secret).filter(|one_time_token| one_time_token.expires_at > server.now());
+    let one_time_token =
+        one_time_token.ok_or_else(|| denied("Permission denied: the one-time token is unknown, used or expired"))?;
+    let token = state.acl_token(&one_time_token.accessor_id).ok_or_else(|| denied(TokenRefusal::NotFound.message()))?;
     if token.is_expired(server.now()) {
         return Err(denied(TokenRefusal::Expired.message()));
     }
-    let one_time_tokens = vec![found.one_time_secret_id.clone()];
+    let one_time_tokens = vec![one_time_token.one_time_secret_id.clone()];
     let index = delete(server, AclDelete { one_time_tokens, ..AclDelete::default() }).await?;
     Ok((index, with_role_names(&state, token)))
 }

@@ -12,20 +12,20 @@ use crate::server::Server;
 pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> EndpointResult<u64> {
     require_authoritative_region(server)?;
     // The CLI of Nomad sends an empty block for a policy that is attached to nothing.
-    policy.job_acl = policy.job_acl.filter(|attached| *attached != Default::default());
-    let mut problems = ValidationErrors::default();
-    problems.check_name(&policy.name);
-    problems.check_description(&policy.description);
+    policy.job_acl = policy.job_acl.filter(|job_acl| *job_acl != Default::default());
+    let mut errors = ValidationErrors::default();
+    errors.check_name(&policy.name);
+    errors.check_description(&policy.description);
     if let Err(error) = Policy::parse(&policy.rules) {
-        problems.push(format!("failed to parse rules: {error}"));
+        errors.push(format!("failed to parse rules: {error}"));
     }
-    if let Some(attached) = &policy.job_acl {
-        let (has_job, has_group) = (!attached.job_id.is_empty(), !attached.group.is_empty());
-        problems.push_if(attached.namespace.is_empty(), "namespace must be set to set job ID");
-        problems.push_if(has_group && !has_job, "job ID must be set to set group");
-        problems.push_if(!attached.task.is_empty() && !has_group, "group must be set to set task");
+    if let Some(job_acl) = &policy.job_acl {
+        let (has_job, has_group) = (!job_acl.job_id.is_empty(), !job_acl.group.is_empty());
+        errors.push_if(job_acl.namespace.is_empty(), "namespace must be set to set job ID");
+        errors.push_if(has_group && !has_job, "job ID must be set to set group");
+        errors.push_if(!job_acl.task.is_empty() && !has_group, "group must be set to set task");
     }
-    problems.finish("policy")?;
+    errors.finish("policy")?;
     policy.hash = hash(&(&policy.name, &policy.description, &policy.rules, &policy.job_acl));
     upsert(server, AclUpsert { policies: vec![policy], ..AclUpsert::default() }).await
 }

@@ -46,17 +46,17 @@ pub(crate) async fn serve(
 
 async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sender<Vec<u8>>) {
     let watcher = server.watch(TABLES.map(WatchKey::Table));
-    let mut sent = None;
+    let mut last_sent = None;
     // A partitioned server ends the stream, so that the subscriber moves to one that sees revocations.
     while server.resolve_token(&request.token).management && server.raft().has_leader() {
         let replica = replica(&server.state());
-        if sent.as_ref() != Some(&replica) {
+        if last_sent.as_ref() != Some(&replica) {
             let message = encode(&replica).inspect_err(|error| tracing::error!(%error, "ACLs cannot be replicated"));
             let Ok(message) = message else { return };
             if updates.send(message).await.is_err() {
                 return;
             }
-            sent = Some(replica);
+            last_sent = Some(replica);
         }
         tokio::time::sleep(PUSH_INTERVAL).await;
         tokio::select! {
@@ -85,7 +85,7 @@ async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), Rp
     let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
     let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
     let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
-    let mut replaced = server.watch_state_replaced();
+    let mut state_replaced = server.watch_state_replaced();
     let connection =
         server.config().dialer.as_ref().ok_or(RpcError::Unreachable)?.dial_region(&source.rpc_address, &source.region);
     let mut updates = connection.subscribe(Method::AclReplicate, encode(&request)?).await?;
@@ -93,7 +93,7 @@ async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), Rp
         let replica = tokio::select! {
             replica = updates.next::<AclReplica>() => replica,
             // A restored snapshot may bring back deleted objects, so resubscribe and compare again.
-            _ = replaced.changed() => None,
+            _ = state_replaced.changed() => None,
         };
         let Some(replica) = replica.transpose()? else { break };
         let (_guard, state) = begin_write(server).await.map_err(to_rpc_error)?;

@@ -71,16 +71,16 @@ pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Op
 }
 
 /// The rules of the holder of a secret, or the 403 for it.
-pub(crate) fn rules_of_secret(server: &Server, state: &State, secret: &str) -> EndpointResult<Arc<Acl>> {
+pub(crate) fn rules_for_secret(server: &Server, state: &State, secret: &str) -> EndpointResult<Arc<Acl>> {
     let grant = grant_for_secret(server, state, if server.config().acl.enabled { secret } else { "" });
     match grant.refusal {
         Some(refusal) => Err(EndpointError::new(403, refusal.message())),
-        None => Ok(server.acl().rules.get(&grant)),
+        None => Ok(server.acl().rules_cache.get(&grant)),
     }
 }
 
 /// The rules of each distinct task, and of its group, that a node runs.
-pub(crate) fn rules_of_node(server: &Server, state: &State, node: NodeId) -> Vec<Arc<Acl>> {
+pub(crate) fn rules_for_node(server: &Server, state: &State, node: NodeId) -> Vec<Arc<Acl>> {
     let mut seen = BTreeSet::new();
     let mut rules = Vec::new();
     for allocation in state.allocations_by_node(node).filter(|found| !found.client_status.is_terminal()) {
@@ -90,7 +90,7 @@ pub(crate) fn rules_of_node(server: &Server, state: &State, node: NodeId) -> Vec
         let names = group.tasks.iter().map(|task| &*task.name).chain([""]);
         for workload in names.filter_map(|task| workload(state, allocation, task)) {
             if seen.insert([&workload.namespace, &workload.job_id, &workload.group, &workload.task].map(Clone::clone)) {
-                rules.push(server.acl().rules.get(&with_attached_policies(state, workload)));
+                rules.push(server.acl().rules_cache.get(&with_attached_policies(state, workload)));
             }
         }
     }

@@ -12,12 +12,12 @@ use crate::server::Server;
 /// Creates a role, or replaces the one with its ID.
 pub async fn put_role(server: &Server, mut role: AclRole) -> EndpointResult<(u64, AclRole)> {
     require_authoritative_region(server)?;
-    let mut problems = ValidationErrors::default();
-    problems.check_name(&role.name);
-    problems.check_description(&role.description);
-    problems.push_if(role.policies.is_empty(), "at least one policy should be specified");
-    problems.push_if(role.policies.len() > MAX_LINKS, &format!("a role has at most {MAX_LINKS} policies"));
-    problems.finish("role")?;
+    let mut errors = ValidationErrors::default();
+    errors.check_name(&role.name);
+    errors.check_description(&role.description);
+    errors.push_if(role.policies.is_empty(), "at least one policy should be specified");
+    errors.push_if(role.policies.len() > MAX_LINKS, &format!("a role has at most {MAX_LINKS} policies"));
+    errors.finish("role")?;
     let mut seen = BTreeSet::new();
     role.policies.retain(|link| seen.insert(link.name.clone()));
 

@@ -22,16 +22,16 @@ pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(
     if token.global || existing.is_some_and(|old| old.global) {
         require_authoritative_region(server)?;
     }
-    let mut problems = check_fields(&token);
+    let mut errors = check_fields(&token);
     match existing {
-        Some(old) => keep_immutable_fields(&mut token, old, &mut problems),
+        Some(old) => keep_immutable_fields(&mut token, old, &mut errors),
         None => {
-            assign_ids(&mut token, &state, &mut problems)?;
-            set_expiry(&mut token, &server.config().acl, server.now(), &mut problems);
+            assign_ids(&mut token, &state, &mut errors)?;
+            set_expiry(&mut token, &server.config().acl, server.now(), &mut errors);
         }
     }
-    problems.finish("token")?;
-    token.roles = link_roles(&state, &token.roles)?;
+    errors.finish("token")?;
+    token.roles = resolve_role_links(&state, &token.roles)?;
     store(server, token, existing.map(|old| old.create_index)).await
 }
 
@@ -77,54 +77,54 @@ pub(super) async fn store(
 }
 
 fn check_fields(token: &AclToken) -> ValidationErrors {
-    let mut problems = ValidationErrors::default();
-    problems.push_if(token.name.len() > MAX_TOKEN_NAME_BYTES, "token name too long");
+    let mut errors = ValidationErrors::default();
+    errors.push_if(token.name.len() > MAX_TOKEN_NAME_BYTES, "token name too long");
     let has_links = !token.policies.is_empty() || !token.roles.is_empty();
     match token.kind.as_str() {
-        AclToken::CLIENT => problems.push_if(!has_links, "client token missing policies or roles"),
+        AclToken::CLIENT => errors.push_if(!has_links, "client token missing policies or roles"),
         AclToken::MANAGEMENT => {
-            problems.push_if(has_links, "management token cannot be associated with policies or roles")
+            errors.push_if(has_links, "management token cannot be associated with policies or roles")
         }
-        _ => problems.push("token type must be client or management"),
+        _ => errors.push("token type must be client or management"),
     }
     let has_too_many = token.policies.len().max(token.roles.len()) > MAX_LINKS;
-    problems.push_if(has_too_many, &format!("a token has at most {MAX_LINKS} policies and {MAX_LINKS} roles"));
-    problems.push_if(token.policies.iter().any(|name| name.len() > MAX_NAME_BYTES), "policy name too long");
-    problems
+    errors.push_if(has_too_many, &format!("a token has at most {MAX_LINKS} policies and {MAX_LINKS} roles"));
+    errors.push_if(token.policies.iter().any(|name| name.len() > MAX_NAME_BYTES), "policy name too long");
+    errors
 }
 
 /// An update may repeat the fields that cannot change, or leave them out.
-fn keep_immutable_fields(token: &mut AclToken, old: &AclToken, problems: &mut ValidationErrors) {
-    problems.push_if(token.global != old.global, "cannot toggle global mode");
+fn keep_immutable_fields(token: &mut AclToken, old: &AclToken, errors: &mut ValidationErrors) {
+    errors.push_if(token.global != old.global, "cannot toggle global mode");
     let ttl_differs = token.expiration_ttl.0.0 != 0 && token.expiration_ttl != old.expiration_ttl;
-    problems.push_if(ttl_differs, "cannot update expiration TTL");
+    errors.push_if(ttl_differs, "cannot update expiration TTL");
     let time = token.expiration_time.filter(|time| *time != Time::default());
-    problems.push_if(time.is_some() && time != old.expiration_time, "cannot update expiration time");
-    problems.push_if(!token.secret_id.is_empty() && token.secret_id != old.secret_id, "cannot update secret ID");
+    errors.push_if(time.is_some() && time != old.expiration_time, "cannot update expiration time");
+    errors.push_if(!token.secret_id.is_empty() && token.secret_id != old.secret_id, "cannot update secret ID");
     token.secret_id = old.secret_id.clone();
     token.create_time = old.create_time;
     token.expiration_ttl = old.expiration_ttl;
     token.expiration_time = old.expiration_time;
 }
 
-fn assign_ids(token: &mut AclToken, state: &State, problems: &mut ValidationErrors) -> EndpointResult<()> {
+fn assign_ids(token: &mut AclToken, state: &State, errors: &mut ValidationErrors) -> EndpointResult<()> {
     match (token.accessor_id.is_empty(), token.secret_id.is_empty()) {
         (true, true) => {
             let fresh = new_token(Time::default())?;
             (token.accessor_id, token.secret_id) = (fresh.accessor_id, fresh.secret_id);
         }
         (false, true) => return Err(EndpointError::not_found(format!("cannot find token {}", token.accessor_id))),
-        (true, false) => problems.push("a token with a given secret ID needs an accessor ID too"),
+        (true, false) => errors.push("a token with a given secret ID needs an accessor ID too"),
         (false, false) => {
-            problems.push_if(token.is_management(), "only a client token may be created with given IDs");
+            errors.push_if(token.is_management(), "only a client token may be created with given IDs");
             let are_uuids = is_uuid(&token.accessor_id) && is_uuid(&token.secret_id);
-            problems.push_if(!are_uuids, "accessor ID and secret ID must be UUIDs");
+            errors.push_if(!are_uuids, "accessor ID and secret ID must be UUIDs");
             // Accessors are not secret, so no secret may equal one.
             let is_taken = token.accessor_id == *token.secret_id.as_str()
                 || state.acl_token(&token.secret_id).is_some()
                 || state.acl_token_by_secret(&token.secret_id).is_some()
                 || state.acl_token_by_secret(&token.accessor_id).is_some();
-            problems.push_if(
+            errors.push_if(
                 is_taken,
                 "accessor ID and secret ID must differ from each other and from those of other tokens",
             );
@@ -133,27 +133,27 @@ fn assign_ids(token: &mut AclToken, state: &State, problems: &mut ValidationErro
     Ok(())
 }
 
-fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, problems: &mut ValidationErrors) {
+fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, errors: &mut ValidationErrors) {
     token.create_time = now;
     let ttl = token.expiration_ttl.0;
     if ttl < Duration::default() {
-        return problems.push(format!("token expiration TTL '{ttl}' should not be negative"));
+        return errors.push(format!("token expiration TTL '{ttl}' should not be negative"));
     }
     let requested = token.expiration_time.filter(|time| *time != Time::default());
     token.expiration_time = requested.or_else(|| (ttl.0 > 0).then(|| now.plus(ttl)));
     let Some(lifetime) = token.expiration_time.map(|time| time.since(now)) else { return };
     let (min, max) = (config.min_token_ttl, config.max_token_ttl);
     if lifetime < Duration::default() {
-        problems.push("expiration time cannot be before create time");
+        errors.push("expiration time cannot be before create time");
     } else if lifetime > max {
-        problems.push(format!("expiration time cannot be more than {max} in the future (was {lifetime})"));
+        errors.push(format!("expiration time cannot be more than {max} in the future (was {lifetime})"));
     } else if lifetime < min {
-        problems.push(format!("expiration time cannot be less than {min} in the future (was {lifetime})"));
+        errors.push(format!("expiration time cannot be less than {min} in the future (was {lifetime})"));
     }
 }
 
 /// Finds each role by its ID, or by its name if the link has no ID.
-fn link_roles(state: &State, links: &[AclRoleLink]) -> EndpointResult<Vec<AclRoleLink>> {
+fn resolve_role_links(state: &State, links: &[AclRoleLink]) -> EndpointResult<Vec<AclRoleLink>> {
     let (mut linked, mut seen) = (Vec::new(), BTreeSet::new());
     for link in links {
         let (role, reference) = if link.id.is_some() {

@@ -190,9 +190,9 @@ fn a_delivery_times_out_and_its_late_acknowledgement_is_rejected() {
     let (_, token) = dequeue(&mut broker, 0).unwrap();
     broker.tick(clocks(60));
     broker.tick(clocks(61));
-    let (_, second) = dequeue(&mut broker, 61).unwrap();
+    let (_, second_token) = dequeue(&mut broker, 61).unwrap();
     assert_eq!(broker.acknowledge(id(1), token, clocks(62)), Err(StaleDelivery));
-    assert!(broker.acknowledge(id(1), second, clocks(62)).is_ok());
+    assert!(broker.acknowledge(id(1), second_token, clocks(62)).is_ok());
 }
 
 #[test]

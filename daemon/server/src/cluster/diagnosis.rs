@@ -8,7 +8,7 @@ use super::GossipServer;
 const MAX_NAMED: usize = 5;
 
 /// Why fewer than `expect` servers of `region` are ready to bootstrap. `join_failure` is the last error of a gossip join.
-pub(super) fn missing_servers(
+pub(super) fn explain_missing_servers(
     servers: &[GossipServer],
     region: &str,
     expect: u32,
@@ -48,7 +48,7 @@ pub(super) fn missing_servers(
 }
 
 /// Why a server without `bootstrap_expect` is in no cluster. `servers` includes that server.
-pub(super) fn not_added(servers: &[GossipServer], region: &str, join_failure: Option<&str>) -> String {
+pub(super) fn explain_not_added(servers: &[GossipServer], region: &str, join_failure: Option<&str>) -> String {
     let alive = || servers.iter().filter(|server| server.status == Status::Alive);
     let foreign = format_names(alive().filter(|server| server.region != region).map(|server| server.name.to_string()));
     let cause = match (foreign, join_failure) {
@@ -63,7 +63,7 @@ pub(super) fn not_added(servers: &[GossipServer], region: &str, join_failure: Op
 }
 
 /// Why a server that gossip reports alive does not respond to an RPC.
-pub(super) fn unreachable_rpc(server: &GossipServer, error: &impl std::fmt::Display) -> String {
+pub(super) fn explain_unreachable_rpc(server: &GossipServer, error: &impl std::fmt::Display) -> String {
     format!(
         "{} is alive in gossip, but RPC to {} fails ({error}); check that both servers have the same `tls` settings and CA, and check its advertise.rpc and the firewall",
         server.name, server.rpc_address
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn names_servers_of_other_regions_and_advises_no_join() {
         let servers = [server("a", "north", 3), server("b", "south", 3), server("c", "west", 3)];
-        let text = missing_servers(&servers, "north", 3, None);
+        let text = explain_missing_servers(&servers, "north", 3, None);
         assert!(text.starts_with("1 of the 3 servers"), "{text}");
         assert!(text.contains(r#"b.south (region "south"), c.west (region "west")"#), "{text}");
         assert!(!text.contains("server join"), "{text}");
@@ -111,7 +111,7 @@ mod tests {
     fn servers_without_bootstrap_expect_failed_servers_and_join_errors_are_named() {
         let failed = GossipServer { status: Status::Failed, ..server("c", "global", 3) };
         let servers = [server("a", "global", 3), server("b", "global", 0), failed];
-        let text = missing_servers(&servers, "global", 3, Some("wrong gossip key"));
+        let text = explain_missing_servers(&servers, "global", 3, Some("wrong gossip key"));
         for cause in ["without bootstrap_expect do not count: b.global", "do not count: c.global", "wrong gossip key"] {
             assert!(text.contains(cause), "{text}");
         }
@@ -119,12 +119,14 @@ mod tests {
 
     #[test]
     fn reports_that_all_known_servers_are_in_other_regions() {
-        let text = not_added(&[server("a", "north", 0), server("b", "south", 1)], "north", None);
+        let text = explain_not_added(&[server("a", "north", 0), server("b", "south", 1)], "north", None);
         assert!(text.contains("belong to other regions: b.south"), "{text}");
     }
 
     #[test]
     fn a_join_is_advised_when_no_other_server_is_known() {
-        assert!(missing_servers(&[server("a", "global", 3)], "global", 3, None).contains("nomadctl server join"));
+        assert!(
+            explain_missing_servers(&[server("a", "global", 3)], "global", 3, None).contains("nomadctl server join")
+        );
     }
 }

@@ -25,12 +25,13 @@ pub(crate) enum Rollback {
 impl Rollback {
     /// Finds the version to revert to.
     pub(crate) fn plan(state: &State, deployment: &Deployment) -> Self {
-        let (namespace, id) = (&deployment.namespace, &deployment.job_id);
-        let Some(current) = state.job(namespace, id).filter(|job| deployment.belongs_to_job_version(job) && !job.stop)
+        let (namespace, job_id) = (&deployment.namespace, &deployment.job_id);
+        let Some(current) =
+            state.job(namespace, job_id).filter(|job| deployment.belongs_to_job_version(job) && !job.stop)
         else {
             return Self::Disabled;
         };
-        let versions = state.job_versions(namespace, id);
+        let versions = state.job_versions(namespace, job_id);
         let stable = versions.filter(|job| job.stable && !job.stop && job.create_index == current.create_index);
         let Some(stable) = stable.max_by_key(|job| job.version) else { return Self::NoStableVersion };
         if !specification_changed(current, stable) {
@@ -38,7 +39,7 @@ impl Rollback {
         }
         Self::ToVersion {
             stable: Arc::clone(stable),
-            submission: state.job_submission(namespace, id, stable.version).cloned(),
+            submission: state.job_submission(namespace, job_id, stable.version).cloned(),
             failed_modify_index: current.job_modify_index,
         }
     }

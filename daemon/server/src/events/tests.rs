@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::*;
 
-fn evaluation(number: u8, job: &str, namespace: &str) -> Event {
+fn evaluation_event(number: u8, job: &str, namespace: &str) -> Event {
     let id = EvaluationId([number; 16]);
     let object = Evaluation { id, job_id: job.into(), namespace: namespace.into(), ..Evaluation::default() };
     Event {
@@ -19,7 +19,7 @@ fn evaluation(number: u8, job: &str, namespace: &str) -> Event {
     }
 }
 
-fn node(number: u8) -> Event {
+fn node_event(number: u8) -> Event {
     let id = NodeId([number; 16]);
     let object = Node { id, ..Node::default() };
     Event {
@@ -31,12 +31,12 @@ fn node(number: u8) -> Event {
 
 /// The number of node events that fit into the buffer.
 fn buffer_capacity() -> u64 {
-    (MAX_BUFFER_BYTES / estimated_size(&node(1))) as u64
+    (MAX_BUFFER_BYTES / estimated_size(&node_event(1))) as u64
 }
 
 fn poll_next(subscription: &mut Subscription) -> Option<Result<Value, SubscriptionError>> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    match std::pin::pin!(subscription.next_sequence()).poll(&mut context) {
+    match std::pin::pin!(subscription.next_line()).poll(&mut context) {
         std::task::Poll::Ready(line) => Some(line.map(|line| serde_json::from_str(&line).unwrap())),
         std::task::Poll::Pending => None,
     }
@@ -50,10 +50,10 @@ fn indexes(events: &Events, topics: &[&str], namespace: &str, from: u64) -> Vec<
 #[test]
 fn filter_matches_topics_keys_filter_keys_and_namespace() {
     let events = Events::default();
-    events.push(1, [evaluation(1, "web", "default")].into());
-    events.push(2, [evaluation(2, "web", "team")].into());
-    events.push(3, [node(3)].into());
-    events.push(4, [evaluation(4, "other", "default")].into());
+    events.push(1, [evaluation_event(1, "web", "default")].into());
+    events.push(2, [evaluation_event(2, "web", "team")].into());
+    events.push(3, [node_event(3)].into());
+    events.push(4, [evaluation_event(4, "other", "default")].into());
     let id = EvaluationId([1; 16]).to_string();
     for (topics, namespace, expected) in [
         (vec![], "*", vec![1, 2, 3, 4]),
@@ -72,7 +72,7 @@ fn filter_matches_topics_keys_filter_keys_and_namespace() {
 #[test]
 fn line_has_the_fields_of_nomads_event_stream() {
     let events = Events::default();
-    events.push(7, [evaluation(1, "web", "default"), node(2)].into());
+    events.push(7, [evaluation_event(1, "web", "default"), node_event(2)].into());
     let mut subscription = events.subscribe(Filter::new(["Evaluation"], "default"), 0);
     let line = poll_next(&mut subscription).unwrap().unwrap();
     assert_eq!(line["Index"], 7);
@@ -88,7 +88,7 @@ fn line_has_the_fields_of_nomads_event_stream() {
 #[test]
 fn a_subscriber_resumes_at_its_index_or_at_the_oldest_buffered_event() {
     let events = Events::default();
-    (1..=buffer_capacity() + 10).for_each(|index| events.push(index, [node(1)].into()));
+    (1..=buffer_capacity() + 10).for_each(|index| events.push(index, [node_event(1)].into()));
     let last = buffer_capacity() + 10;
     assert_eq!(indexes(&events, &[], "*", last - 1), [last - 1, last]);
     assert_eq!(indexes(&events, &[], "*", 3).first(), Some(&11));
@@ -98,10 +98,10 @@ fn a_subscriber_resumes_at_its_index_or_at_the_oldest_buffered_event() {
 #[test]
 fn a_slow_subscriber_gets_an_error_and_is_dropped() {
     let events = Events::default();
-    events.push(1, [node(1)].into());
+    events.push(1, [node_event(1)].into());
     let mut slow = events.subscribe(Filter::new([], "*"), 0);
     assert!(poll_next(&mut slow).unwrap().is_ok());
-    (2..=buffer_capacity() + 2).for_each(|index| events.push(index, [node(1)].into()));
+    (2..=buffer_capacity() + 2).for_each(|index| events.push(index, [node_event(1)].into()));
     assert_eq!(poll_next(&mut slow), Some(Err(SubscriptionError::TooSlow { after: 1 })));
     let mut caught_up = events.subscribe(Filter::new([], "*"), u64::MAX);
     events.clear();
@@ -111,14 +111,24 @@ fn a_slow_subscriber_gets_an_error_and_is_dropped() {
 #[test]
 fn state_replacement_ends_only_earlier_subscriptions() {
     let events = Events::default();
-    events.ingest(AppliedEntry { index: 1, events: [node(1)].into(), assigned: Arc::default(), state_replaced: false });
+    events.ingest(AppliedEntry {
+        index: 1,
+        events: [node_event(1)].into(),
+        node_updates: Arc::default(),
+        state_replaced: false,
+    });
     let mut before = events.subscribe(Filter::new([], "*"), 0);
-    events.ingest(AppliedEntry { index: 9, events: Arc::default(), assigned: Arc::default(), state_replaced: true });
+    events.ingest(AppliedEntry {
+        index: 9,
+        events: Arc::default(),
+        node_updates: Arc::default(),
+        state_replaced: true,
+    });
     let mut after = events.subscribe(Filter::new([], "*"), 0);
     events.ingest(AppliedEntry {
         index: 10,
-        events: [node(1)].into(),
-        assigned: Arc::default(),
+        events: [node_event(1)].into(),
+        node_updates: Arc::default(),
         state_replaced: false,
     });
     assert!(poll_next(&mut before).unwrap().is_err());
@@ -128,18 +138,18 @@ fn state_replacement_ends_only_earlier_subscriptions() {
 #[test]
 fn buffer_is_bounded_by_estimated_event_size() {
     let events = Events::default();
-    let batch: Arc<[Event]> = (0..buffer_capacity() / 8).map(|_| node(1)).collect();
+    let batch: Arc<[Event]> = (0..buffer_capacity() / 8).map(|_| node_event(1)).collect();
     (1..=100).for_each(|index| events.push(index, Arc::clone(&batch)));
     let buffer = events.buffer();
     assert!(buffer.size <= MAX_BUFFER_BYTES && buffer.batches.len() == 8, "{}", buffer.size);
     drop(buffer);
-    events.push(101, (0..100_000).map(|_| node(1)).collect());
+    events.push(101, (0..100_000).map(|_| node_event(1)).collect());
     assert_eq!(events.buffer().batches.len(), MIN_BATCHES, "the newest are kept however large");
 }
 
 #[test]
 fn larger_event_has_a_larger_estimated_size() {
-    let reported = |events: usize| {
+    let size_with_task_events = |events: usize| {
         let event = TaskEvent::new(TaskEventKind::Terminated, Time(1)).with_detail(detail::EXIT_CODE, 3);
         let state = TaskState { events: vec![event; events], ..TaskState::default() };
         let allocation =
@@ -150,14 +160,14 @@ fn larger_event_has_a_larger_estimated_size() {
             payload: Some(Payload::Allocation(Arc::new(allocation))),
         })
     };
-    assert!(reported(0) + 10 * 100 < reported(10));
-    let tasks = |count: usize| {
+    assert!(size_with_task_events(0) + 10 * 100 < size_with_task_events(10));
+    let size_with_tasks = |count: usize| {
         let group = TaskGroup { tasks: vec![Task::default(); count], ..TaskGroup::default() };
         let job = Arc::new(Job { task_groups: vec![group], ..Job::default() });
         let subject = Subject::DeletedJob(Arc::clone(&job));
         estimated_size(&Event { kind: EventKind::JobDeregistered, subject, payload: Some(Payload::Job(job)) })
     };
-    assert!(reported(10) < tasks(1) && tasks(1) + 1000 < tasks(2));
+    assert!(size_with_task_events(10) < size_with_tasks(1) && size_with_tasks(1) + 1000 < size_with_tasks(2));
 }
 
 #[test]
@@ -166,7 +176,7 @@ fn json_is_cached_only_for_the_newest_batches() {
     let mut subscription = events.subscribe(Filter::new([], "*"), 0);
     let all_indexes: Vec<u64> = (1..=JSON_CACHE_BATCHES as u64 + 5).collect();
     for &index in &all_indexes {
-        events.push(index, [node(1)].into());
+        events.push(index, [node_event(1)].into());
         assert!(poll_next(&mut subscription).unwrap().is_ok());
     }
     let cached_count = || events.buffer().batches.iter().filter(|batch| batch.json_cache.get().is_some()).count();
@@ -178,7 +188,7 @@ fn json_is_cached_only_for_the_newest_batches() {
 #[test]
 fn event_json_is_serialised_once_for_all_subscribers() {
     let events = Events::default();
-    events.push(1, [node(1)].into());
+    events.push(1, [node_event(1)].into());
     let batch = events.buffer().batches[0].clone();
     assert!(batch.json_cache.get().is_none(), "JSON is serialised on demand");
     let first = batch.json(0).as_ptr();

@@ -83,13 +83,13 @@ pub(super) fn for_task(
 
     let namespace = state.namespace(&allocation.namespace);
     let requested_claims = identity.and_then(|identity| identity.extra_claims.as_deref()).unwrap_or_default();
-    let optional = namespace
+    let optional_claims = namespace
         .into_iter()
         .flat_map(|namespace| &namespace.optional_extra_claims)
         .filter(|(key, _)| requested_claims.contains(key));
     let vault_identity = vault.and_then(|vault| config.identity.vaults.get(vault_cluster(vault)));
     // Later entries win, so a job's choice cannot replace what an operator requires.
-    let templates = optional
+    let templates = optional_claims
         .chain(namespace.into_iter().flat_map(|namespace| &namespace.required_extra_claims))
         .chain(vault_identity.into_iter().flat_map(|identity| &identity.extra_claims));
     let node = state.node(allocation.node_id).map(AsRef::as_ref);

@@ -19,7 +19,7 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
     if state.nodes().next().is_none() {
         return Vec::new();
     }
-    let warning = |(text, is_expected): (&str, bool)| {
+    let warning = |(text, is_required): (&str, bool)| {
         let target = Target::parse(text);
         if state.nodes().any(|node| target.resolve(node, "").is_some()) {
             return None;
@@ -27,7 +27,7 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
         let missing = format!("no node has {text}, by which the job is constrained or spread");
         match state.nodes().take(MAX_SUGGESTION_NODES).find_map(|node| target.suggest_name(node)) {
             Some(suggestion) => Some(format!("{missing}; did you mean {suggestion}?")),
-            None => (target == Target::Unresolvable || is_expected && is_operator_defined(text)).then_some(missing),
+            None => (target == Target::Unresolvable || is_required && is_operator_defined(text)).then_some(missing),
         }
     };
     referenced_attributes(job).into_iter().take(MAX_ATTRIBUTES).filter_map(warning).collect()
@@ -47,8 +47,8 @@ fn referenced_attributes(job: &Job) -> BTreeMap<&str, bool> {
         .chain(affinities.map(|item| (item.l_target.as_str(), false)))
         .chain(spreads.map(|item| (item.attribute.as_str(), true)));
     let mut attributes = BTreeMap::new();
-    for (text, is_expected) in references.filter(|(text, _)| text.starts_with("${")) {
-        *attributes.entry(text).or_default() |= is_expected;
+    for (text, is_required) in references.filter(|(text, _)| text.starts_with("${")) {
+        *attributes.entry(text).or_default() |= is_required;
     }
     attributes
 }

@@ -31,8 +31,8 @@ pub async fn force_periodic(
         Response::Child { index, evaluation_id, outcome: ChildOutcome::Created, .. } => Ok((index, evaluation_id)),
         Response::Child { index, id, .. } => {
             let state = server.state();
-            let first = state.evaluations_by_job(namespace, &id).min_by_key(|found| found.create_index);
-            Ok((index, first.map_or(EvaluationId::NONE, |found| found.id)))
+            let first = state.evaluations_by_job(namespace, &id).min_by_key(|evaluation| evaluation.create_index);
+            Ok((index, first.map_or(EvaluationId::NONE, |evaluation| evaluation.id)))
         }
         _ => Err(EndpointError::refused("the launch was applied, but the response names no child job")),
     }

@@ -53,7 +53,7 @@ pub async fn scale(
     let Some(task_group) = job.group(group) else {
         return bad_request(format!("task group {group:?} specified for scaling does not exist in job"));
     };
-    let previous = task_group.count;
+    let previous_count = task_group.count;
     if let Some(count) = count {
         check_bounds(&state, job, group, count, server.config().max_job_count()).map_err(EndpointError::bad_request)?;
     }
@@ -62,7 +62,7 @@ pub async fn scale(
         .then(|| evaluation::for_job(job, Trigger::Scaling, evaluation::new_id(&server.runtime().seeds)));
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let now = server.now().unix_nanos();
-    let event = ScalingEvent { count, error, message, meta, previous_count: previous, time: now, ..Default::default() };
+    let event = ScalingEvent { count, error, message, meta, previous_count, time: now, ..Default::default() };
     let command = JobScale {
         namespace: namespace.into(),
         id: id.into(),
@@ -88,10 +88,10 @@ pub async fn scale(
 }
 
 fn check_bounds(state: &State, job: &Job, group: &str, count: i64, max_total: i64) -> Result<(), String> {
-    let active = state
+    let has_active_deployment = state
         .latest_deployment(&job.namespace, &job.id)
         .is_some_and(|deployment| deployment.status.is_active() && deployment.job_create_index == job.create_index);
-    if active {
+    if has_active_deployment {
         return Err("job scaling blocked due to active deployment".to_owned());
     }
     if let Some(policy) = job.group(group).and_then(|group| group.scaling.as_ref()) {
@@ -102,8 +102,8 @@ fn check_bounds(state: &State, job: &Job, group: &str, count: i64, max_total: i6
             return Err(format!("group count was greater than scaling policy maximum: {count} > {}", policy.max));
         }
     }
-    let others = job.task_groups.iter().filter(|other| other.name != *group).map(|other| other.count);
-    let total = others.fold(count, i64::saturating_add);
+    let other_counts = job.task_groups.iter().filter(|other| other.name != *group).map(|other| other.count);
+    let total = other_counts.fold(count, i64::saturating_add);
     if total > max_total {
         return Err(format!("total count was greater than configured job_max_count: {total} > {max_total}"));
     }

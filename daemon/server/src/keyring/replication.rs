@@ -20,7 +20,7 @@ use crate::peers::with_timeout;
 use crate::server::Server;
 
 /// The context string of the key derivation.
-const PURPOSE: &[u8] = b"nomadd root keys for a new server 1";
+const KDF_CONTEXT: &[u8] = b"nomadd root keys for a new server 1";
 /// How often a server that lacks a key requests it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a request.
@@ -49,7 +49,7 @@ impl KeyAgreement {
         let key = agree_ephemeral(self.private, &UnparsedPublicKey::new(&X25519, peer_public), |secret| {
             let mut bytes = [0; 32];
             let derived = Salt::new(HKDF_SHA256, salt).extract(secret);
-            derived.expand(&[PURPOSE], HKDF_SHA256).and_then(|key| key.fill(&mut bytes)).ok()?;
+            derived.expand(&[KDF_CONTEXT], HKDF_SHA256).and_then(|key| key.fill(&mut bytes)).ok()?;
             UnboundKey::new(&AES_256_GCM, &bytes).ok().map(LessSafeKey::new)
         });
         key.ok().flatten().ok_or_else(|| replication_error("the peer's public key is invalid"))
@@ -67,16 +67,16 @@ fn seal(key: &LessSafeKey, id: KeyId, mut plaintext: Vec<u8>) -> EndpointResult<
 }
 
 fn unseal(key: &LessSafeKey, WrappedKey { id, wrapped }: WrappedKey) -> EndpointResult<(KeyId, Vec<u8>)> {
-    let (nonce, sealed) =
+    let (nonce, buffer) =
         wrapped.0.split_at_checked(NONCE_LEN).ok_or_else(|| replication_error("a key is too short"))?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| replication_error("a key is too short"))?;
-    let mut sealed = sealed.to_vec();
+    let mut buffer = buffer.to_vec();
     let length = key
-        .open_in_place(nonce, Aad::from(id.0), &mut sealed)
+        .open_in_place(nonce, Aad::from(id.0), &mut buffer)
         .map_err(|_| replication_error("decryption failed"))?
         .len();
-    sealed.truncate(length);
-    Ok((id, sealed))
+    buffer.truncate(length);
+    Ok((id, buffer))
 }
 
 fn salt(server: NodeId, requester_public: &[u8], responder_public: &[u8]) -> Vec<u8> {

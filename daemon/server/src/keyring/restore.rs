@@ -45,7 +45,7 @@ pub(crate) async fn reapply_saved_keys(server: &Server, saved: SavedKeys) -> End
     let state = server.state();
     let is_usable =
         |key: &RootKey| saved.0.contains_key(&key.meta.key_id) || unwrap_key(server.keystore(), key).is_ok();
-    let keeps_active = active_key(&state).is_some_and(is_usable);
+    let is_restored_active_key_usable = active_key(&state).is_some_and(is_usable);
     let mut keys = Vec::new();
     for (id, (saved_key, private)) in &saved.0 {
         match state.root_key(*id) {
@@ -53,7 +53,7 @@ pub(crate) async fn reapply_saved_keys(server: &Server, saved: SavedKeys) -> End
             Some(restored) => keys.push(with_local_wrapping(server, RootKey::clone(restored), private)?),
             None => {
                 let mut key = RootKey::clone(saved_key);
-                if keeps_active {
+                if is_restored_active_key_usable {
                     key.meta.state = INACTIVE.to_owned();
                 }
                 keys.push(key);

@@ -28,12 +28,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Records whether a signing key was requested from this server.
 #[derive(Debug, Default)]
-pub(crate) struct KeyRequest {
+pub(crate) struct SigningKeyDemand {
     is_set: AtomicBool,
     wake: Notify,
 }
 
-impl KeyRequest {
+impl SigningKeyDemand {
     pub(crate) fn set(&self) {
         self.is_set.store(true, Ordering::Release);
         self.wake.notify_one();
@@ -51,7 +51,7 @@ pub(crate) fn key_id(key: &RootKey) -> String {
 }
 
 /// The newest key that this server can decrypt, with its `kid`.
-pub(crate) async fn newest(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
+pub(crate) async fn newest_key(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
     wait_for(server, |state| {
         let decrypt = |key: &Arc<RootKey>| {
             let private = unseal(&unwrap_key(server.keystore(), key).ok()?, Owner::SigningKey, &key.rsa_private_key.0)?;

@@ -29,13 +29,13 @@ pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::
     let key = if request.recurse { DataKey::KvTree { prefix: key } } else { DataKey::Kv { key } };
     let watcher = server
         .watch(WatchKey::for_data_key(&key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)));
-    let mut sent = None;
+    let mut sent_version = None;
     loop {
         let state = server.state();
         let index = state.data_index(&key);
         let message = read(&server, &state, &request).and_then(|entries| {
             let version = Some((index, entries.len()));
-            let response = (std::mem::replace(&mut sent, version) != version).then_some(KvReadResponse {
+            let response = (std::mem::replace(&mut sent_version, version) != version).then_some(KvReadResponse {
                 index,
                 entries,
                 error: None,
@@ -64,7 +64,7 @@ pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::
 }
 
 fn read(server: &Server, state: &State, request: &KvReadRequest) -> EndpointResult<Vec<KvEntry>> {
-    let acl = resolve::rules_of_secret(server, state, &request.token)?;
+    let acl = resolve::rules_for_secret(server, state, &request.token)?;
     if request.recurse && acl.allows_any_kv() {
         super::list(server, state, &request.key, |key| acl.allows_kv(key, Level::Read))
     } else if acl.allows_kv(&request.key, Level::Read) {
@@ -75,7 +75,7 @@ fn read(server: &Server, state: &State, request: &KvReadRequest) -> EndpointResu
 }
 
 fn authorize(server: &Server, token: &str, write: &KvWrite) -> EndpointResult<()> {
-    let acl = resolve::rules_of_secret(server, &server.state(), token)?;
+    let acl = resolve::rules_for_secret(server, &server.state(), token)?;
     let is_allowed = match write.operation {
         KvOperation::DeleteTree => acl.allows_kv_tree_write(&write.key),
         KvOperation::Set | KvOperation::Delete => acl.allows_kv(&write.key, Level::Write),

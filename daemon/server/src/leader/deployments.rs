@@ -55,18 +55,18 @@ const MAX_THROTTLE: Duration = Duration::from_secs(1);
 fn decide(
     state: &State,
     deployment: &Deployment,
-    seen: SeenIndex,
+    seen_index: SeenIndex,
     leader_since: Time,
     now: Time,
 ) -> (Vec<Decision>, SeenIndex, Option<Time>) {
     if !deployment.status.is_active() || deployment.status == DeploymentStatus::Paused {
-        return (Vec::new(), seen, None);
+        return (Vec::new(), seen_index, None);
     }
     let job = state.job(&deployment.namespace, &deployment.job_id);
     // System jobs are never rescheduled, so their first unhealthy allocation decides.
     let is_system = job.is_some_and(|job| job.kind == JobType::System);
-    let (mut newest, mut has_newly_healthy, mut replace) = (seen, false, Vec::new());
-    let mut live: BTreeMap<&Text, i64> = BTreeMap::new();
+    let (mut newest_index, mut has_newly_healthy, mut to_replace) = (seen_index, false, Vec::new());
+    let mut live_counts: BTreeMap<&Text, i64> = BTreeMap::new();
     // Groups with an allocation that is not healthy. The group's counters cannot show this, because they still include
     // replaced allocations.
     let mut pending_groups: BTreeSet<&Text> = BTreeSet::new();
@@ -75,15 +75,15 @@ fn decide(
     for allocation in state.allocations_by_deployment(deployment.id) {
         let is_live = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
             && !allocation.desired_status.is_terminal();
-        *live.entry(&allocation.task_group).or_default() += i64::from(is_live);
+        *live_counts.entry(&allocation.task_group).or_default() += i64::from(is_live);
         let is_superseded = allocation.desired_status.is_terminal() || has_successor(allocation);
         if !is_superseded && !is_healthy(allocation) {
             pending_groups.insert(&allocation.task_group);
         }
         let Some(status) = &allocation.deployment_status else { continue };
         let Some(healthy) = status.healthy else { continue };
-        if status.modify_index > seen {
-            newest = newest.max(status.modify_index);
+        if status.modify_index > seen_index {
+            newest_index = newest_index.max(status.modify_index);
             has_newly_healthy |= healthy;
         }
         if healthy || is_superseded {
@@ -97,10 +97,10 @@ fn decide(
         let failed = allocation.client_status == ClientStatus::Failed;
         let can_reschedule = reschedule::is_eligible(state, allocation, reschedule::failed_at(allocation));
         if !has_progress_deadline || is_system || (failed && !can_reschedule) {
-            return (vec![Decision::Fail("Failed due to unhealthy allocations")], newest, None);
+            return (vec![Decision::Fail("Failed due to unhealthy allocations")], newest_index, None);
         }
         if can_reschedule && allocation.desired_transition.reschedule != Some(true) {
-            replace.push(allocation.id);
+            to_replace.push(allocation.id);
         }
     }
     let mut next_check: Option<Time> = None;
@@ -111,7 +111,7 @@ fn decide(
     let waiting_evaluations =
         has_dependencies.then(|| state.waiting_evaluations(&deployment.namespace, &deployment.job_id));
     let dependency_blocked: BTreeSet<&Text> =
-        waiting_evaluations.into_iter().flatten().flat_map(|found| &found.waiting_groups).collect();
+        waiting_evaluations.into_iter().flatten().flat_map(|evaluation| &evaluation.waiting_groups).collect();
     for (name, group) in &deployment.task_groups {
         let canarying = is_canarying(Some(deployment), name);
         let desired = if canarying { group.desired_canaries } else { group.desired_total.max(group.desired_canaries) };
@@ -120,7 +120,7 @@ fn decide(
         let unfinished = if canarying { &unhealthy_groups } else { &pending_groups };
         let done = group.healthy_allocs >= desired && !unfinished.contains(name);
         all_done &= done && !canarying;
-        needs_placements |= live.get(name).is_none_or(|count| *count < desired);
+        needs_placements |= live_counts.get(name).is_none_or(|count| *count < desired);
         // `apply` restarts the deadline of a group when its dependencies are satisfied again.
         if done
             || group.require_progress_by.0 == 0
@@ -138,19 +138,19 @@ fn decide(
                 deadline.max(last_connectivity_change(state, deployment, name, now).plus(group.progress_deadline));
         }
         if deadline <= now {
-            return (vec![Decision::Fail("Failed due to progress deadline")], newest, None);
+            return (vec![Decision::Fail("Failed due to progress deadline")], newest_index, None);
         }
         next_check = Some(next_check.map_or(deadline, |next_check| next_check.min(deadline)));
     }
     let mut decisions = Vec::new();
-    if !replace.is_empty() {
-        decisions.push(Decision::Replace(replace));
+    if !to_replace.is_empty() {
+        decisions.push(Decision::Replace(to_replace));
     } else if is_ready_for_auto_promotion(state, deployment) {
         decisions.push(Decision::Promote);
     } else if has_newly_healthy && (needs_placements || all_done) {
         decisions.push(Decision::Evaluate);
     }
-    (decisions, newest, next_check)
+    (decisions, newest_index, next_check)
 }
 
 fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
@@ -165,10 +165,10 @@ fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
 /// `lost_after`. The scheduler replaces no others during that time, so it does not count against the progress deadline.
 fn last_connectivity_change(state: &State, deployment: &Deployment, group: &Text, now: Time) -> Time {
     let allocations = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
-    let changes = allocations.filter(|found| found.task_group == *group).filter_map(|found| {
-        let changed_at = found.alloc_states.last()?.time;
-        let awaits_reconnect = needs_reconnect(found) && !is_terminal(found) && !has_successor(found);
-        let lost_after = disconnect_rules(state, found).lost_after.filter(|_| awaits_reconnect);
+    let changes = allocations.filter(|allocation| allocation.task_group == *group).filter_map(|allocation| {
+        let changed_at = allocation.alloc_states.last()?.time;
+        let awaits_reconnect = needs_reconnect(allocation) && !is_terminal(allocation) && !has_successor(allocation);
+        let lost_after = disconnect_rules(state, allocation).lost_after.filter(|_| awaits_reconnect);
         Some(changed_at.plus(lost_after.unwrap_or_default()).min(now))
     });
     changes.max().unwrap_or_default()
@@ -210,10 +210,14 @@ pub(super) async fn watch(server: Server) {
     let mut leader_since = server.monotonic_now();
     loop {
         let mut events = server.raft().events();
-        let mut replaced = server.watch_state_replaced();
+        let mut state_replaced = server.watch_state_replaced();
         let mut watcher = WatcherState::default();
-        let mut dirty: BTreeSet<DeploymentId> =
-            server.state().deployments().filter(|found| found.status.is_active()).map(|found| found.id).collect();
+        let mut dirty: BTreeSet<DeploymentId> = server
+            .state()
+            .deployments()
+            .filter(|deployment| deployment.status.is_active())
+            .map(|deployment| deployment.id)
+            .collect();
         loop {
             for id in std::mem::take(&mut dirty) {
                 examine(&server, &mut watcher, leader_since, id).await;
@@ -231,7 +235,7 @@ pub(super) async fn watch(server: Server) {
                     Err(broadcast::error::RecvError::Lagged(_)) => break,
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                _ = replaced.changed() => {
+                _ = state_replaced.changed() => {
                     leader_since = server.monotonic_now();
                     break;
                 }
@@ -292,10 +296,11 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
         return;
     }
     watcher.examined_at.insert(id, now);
-    let seen = watcher.seen.get(&id).copied().unwrap_or_default();
-    let wall = server.now();
-    let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(leader_since.since(now)), wall);
-    watcher.set_due(id, next.map(|due| wake_time(server, due)));
+    let seen_index = watcher.seen.get(&id).copied().unwrap_or_default();
+    let wall_now = server.now();
+    let (decisions, newest_index, next_check) =
+        decide(&state, deployment, seen_index, wall_now.plus(leader_since.since(now)), wall_now);
+    watcher.set_due(id, next_check.map(|due| wake_time(server, due)));
     let with_evaluation = |decision| {
         let fails = matches!(decision, Decision::Fail(_));
         let reverts = fails && auto_revert::failed_group_has_auto_revert(&state, deployment);
@@ -312,7 +317,7 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
             return;
         }
     }
-    watcher.seen.insert(id, newest);
+    watcher.seen.insert(id, newest_index);
 }
 
 async fn commit_decision(

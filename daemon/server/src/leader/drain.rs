@@ -62,13 +62,15 @@ pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> D
     for node in draining.iter().filter_map(|&id| state.node(id)) {
         let Some(strategy) = &node.drain_strategy else { continue };
         if let Some(completion) = completion_reason(state, node, strategy, now) {
-            let limit = (completion == Completion::Deadline)
+            let unmount_deadline = (completion == Completion::Deadline)
                 .then(|| strategy.force_deadline.max(strategy.started_at).plus(UNMOUNT_GRACE));
-            if has_mounted_volumes(state, node) && limit.is_none_or(|limit| now < limit) {
+            if has_mounted_volumes(state, node)
+                && unmount_deadline.is_none_or(|unmount_deadline| now < unmount_deadline)
+            {
                 let workloads = unmarked_allocations(state, node, strategy)
                     .filter(|allocation| !state.job_for_allocation(allocation).is_some_and(|job| is_plugin(job)));
                 decision.migrate.extend(workloads.map(|allocation| allocation.id));
-                let due = limit.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
+                let due = unmount_deadline.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
                 decision.next_deadline = decision.next_deadline.into_iter().chain(due).min();
                 continue;
             }
@@ -80,8 +82,8 @@ pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> D
             let due = strategy.force_deadline;
             decision.next_deadline = Some(decision.next_deadline.map_or(due, |next| next.min(due)));
         }
-        let waited_for = state.allocations_by_node(node.id).filter(|allocation| !is_terminal(allocation));
-        jobs.extend(waited_for.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)));
+        let live_allocations = state.allocations_by_node(node.id).filter(|allocation| !is_terminal(allocation));
+        jobs.extend(live_allocations.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)));
     }
     for job in jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id)) {
         // Batch jobs may run until the deadline, and system jobs stop last.
@@ -101,8 +103,9 @@ fn completion_reason(state: &State, node: &Node, strategy: &DrainStrategy, now: 
     if is_past_deadline {
         return Some(Completion::Deadline);
     }
-    let mut waited_for = state.allocations_by_node(node.id).filter(|allocation| !stops_last(state, allocation));
-    waited_for
+    let mut blocking_allocations =
+        state.allocations_by_node(node.id).filter(|allocation| !stops_last(state, allocation));
+    blocking_allocations
         .all(|allocation| allocation.client_status.is_terminal() && !awaits_disk_migration(state, allocation))
         .then_some(Completion::Empty)
 }
@@ -133,15 +136,18 @@ fn is_plugin(job: &Job) -> bool {
 /// Whether a node still needs its CSI plugins to unpublish the volumes of allocations that leave.
 fn has_mounted_volumes(state: &State, node: &Node) -> bool {
     let ignores_system_jobs = node.drain_strategy.as_ref().is_some_and(|strategy| strategy.ignore_system_jobs);
-    let stays = |id: AllocationId| {
-        let job =
-            state.allocation(id).filter(|found| !is_terminal(found)).and_then(|found| state.job_for_allocation(found));
+    let stays_on_node = |id: AllocationId| {
+        let job = state
+            .allocation(id)
+            .filter(|allocation| !is_terminal(allocation))
+            .and_then(|allocation| state.job_for_allocation(allocation));
         job.is_some_and(|job| is_plugin(job) || (ignores_system_jobs && job.kind == JobType::System))
     };
     let mut claims = state.csi_volumes_on_node(node.id).flat_map(|volume| &volume.claims);
     node.status == NodeStatus::Ready
-        && claims
-            .any(|claim| claim.node_id == node.id && claim.state != ClaimPhase::NodeDetached && !stays(claim.alloc_id))
+        && claims.any(|claim| {
+            claim.node_id == node.id && claim.state != ClaimPhase::NodeDetached && !stays_on_node(claim.alloc_id)
+        })
 }
 
 /// The live allocations of a node that are not yet marked for migration.
@@ -201,15 +207,21 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
 /// dependency. It must also have a running progress deadline, which starts at the first placement; before that it may
 /// be blocked indefinitely.
 fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
-    state.latest_deployment(&job.namespace, &job.id).is_some_and(|deployment| { let group_state = deployment.task_groups.get(&group.name);
+    state.latest_deployment(&job.namespace, &job.id).is_some_and(|deployment| {
+        let group_state = deployment.task_groups.get(&group.name);
         let is_progressing = group_state.is_some_and(|group_state| {
             let has_deadline = group_state.require_progress_by.0 > 0;
             has_deadline && (group_state.desired_canaries == 0 || group_state.promoted)
         });
         let awaits_dependency = || {
-            state.waiting_evaluations(&job.namespace, &job.id).any(|evaluation| evaluation.waiting_groups.contains(&group.name))
+            state
+                .waiting_evaluations(&job.namespace, &job.id)
+                .any(|evaluation| evaluation.waiting_groups.contains(&group.name))
         };
-        deployment.belongs_to_job_version(job) && is_progressing && !awaits_dependency() && deployment.status == DeploymentStatus::Running
+        deployment.belongs_to_job_version(job)
+            && is_progressing
+            && !awaits_dependency()
+            && deployment.status == DeploymentStatus::Running
     })
 }
 
@@ -268,7 +280,7 @@ impl DrainerState {
 pub(super) async fn watch(server: Server) {
     loop {
         let mut events = server.raft().events();
-        let mut replaced = server.watch_state_replaced();
+        let mut state_replaced = server.watch_state_replaced();
         let mut drainer = DrainerState::new(&server.state(), server.monotonic_now());
         loop {
             if drainer.due.is_some_and(|due| due <= server.monotonic_now()) {
@@ -286,7 +298,7 @@ pub(super) async fn watch(server: Server) {
                     Err(broadcast::error::RecvError::Lagged(_)) => break,
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
-                _ = replaced.changed() => break,
+                _ = state_replaced.changed() => break,
                 () = tokio::time::sleep(wait.to_std().max(std::time::Duration::from_millis(1))) => {}
             }
         }
@@ -326,14 +338,14 @@ async fn commit_decision(server: &Server, state: &State, decision: Decision, now
             details: details.into_iter().collect(),
             ..NodeEvent::default()
         };
-        let set = NodeDrainSet {
+        let command = NodeDrainSet {
             id,
             expected_strategy: node.drain_strategy.clone(),
             last_drain: Some(drain_metadata(node, None, DrainStatus::Complete, now)),
             event: Some(event),
             ..NodeDrainSet::default()
         };
-        let refused = server.raft().propose(Command::NodeDrain(set)).await?.response.refused().cloned();
+        let refused = server.raft().propose(Command::NodeDrain(command)).await?.response.refused().cloned();
         match refused {
             None => tracing::info!(node = %id, name = %node.name, ?completion, "node drain complete"),
             // The drain was changed or the node was removed meanwhile, so the next pass decides again.

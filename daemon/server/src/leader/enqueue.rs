@@ -47,12 +47,12 @@ fn is_open(status: EvaluationStatus) -> bool {
 /// Fills the queue with the open evaluations of the state.
 pub(super) fn restore(server: &Server) {
     let state = server.state();
-    let paused =
+    let broker_state =
         if state.scheduler_configuration().pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
     server.queue().restore(
         state.evaluations().filter(|evaluation| is_open(evaluation.status)),
         &schedulable_nodes(&state),
-        paused,
+        broker_state,
     );
 }
 
@@ -63,18 +63,19 @@ fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
     if !state.evaluations().any(|evaluation| evaluation.status == EvaluationStatus::Blocked) {
         return Vec::new();
     }
-    let mut freed: BTreeMap<NodeId, u64> = BTreeMap::new();
+    let mut freed_at: BTreeMap<NodeId, u64> = BTreeMap::new();
     for allocation in state.allocations().filter(|allocation| allocation.client_status.is_terminal()) {
-        let index = freed.entry(allocation.node_id).or_default();
+        let index = freed_at.entry(allocation.node_id).or_default();
         *index = allocation.modify_index.max(*index);
     }
     // A new volume or a released claim may unblock a placement on any node.
-    let volumes = [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
-    let volumes_index = volumes.into_iter().max().unwrap_or_default();
-    let candidates = state.nodes().filter(|node| is_schedulable(node) || freed.contains_key(&node.id));
+    let volume_table_indexes =
+        [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
+    let volumes_index = volume_table_indexes.into_iter().max().unwrap_or_default();
+    let candidates = state.nodes().filter(|node| is_schedulable(node) || freed_at.contains_key(&node.id));
     candidates
         .map(|node| {
-            let freed_index = freed.get(&node.id).copied().unwrap_or_default();
+            let freed_index = freed_at.get(&node.id).copied().unwrap_or_default();
             (node.id, node.computed_class.clone(), node.modify_index.max(freed_index).max(volumes_index))
         })
         .collect()
@@ -86,8 +87,8 @@ fn is_schedulable(node: &Node) -> bool {
 
 fn apply_events(server: &Server, index: u64, events: &[Event]) {
     let state = server.state();
-    let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
-    let mut freed: BTreeSet<NodeId> = BTreeSet::new();
+    let mut changed_nodes: BTreeSet<NodeId> = BTreeSet::new();
+    let mut freed_nodes: BTreeSet<NodeId> = BTreeSet::new();
     let mut volumes_changed = false;
     for event in events {
         match &event.subject {
@@ -97,7 +98,7 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
                 }
             }
             Subject::Node(id) => {
-                nodes.insert(*id);
+                changed_nodes.insert(*id);
             }
             Subject::CsiVolume(_) | Subject::HostVolume(_) => volumes_changed = true,
             // A terminal allocation frees capacity on its node.
@@ -105,7 +106,7 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
                 if let Some(Payload::Allocation(allocation)) = &event.payload
                     && allocation.client_status.is_terminal()
                 {
-                    freed.insert(allocation.node_id);
+                    freed_nodes.insert(allocation.node_id);
                 }
             }
             _ => {}
@@ -116,14 +117,14 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
     } else if volumes_changed {
         // Any node wakes the evaluations that wait for a volume, and one that is about to block must not miss this
         // change.
-        freed.extend(state.nodes().next().map(|node| node.id));
+        freed_nodes.extend(state.nodes().next().map(|node| node.id));
     }
     // A CSI controller serves other nodes even while its own node is ineligible.
-    nodes.retain(|id| {
+    changed_nodes.retain(|id| {
         state.node(*id).is_some_and(|node| is_schedulable(node) || !node.csi_controller_plugins.is_empty())
     });
     // A node that became unschedulable may free a placement on another node, as with `distinct_property`.
-    for id in nodes.union(&freed) {
+    for id in changed_nodes.union(&freed_nodes) {
         unblock(server, &state, *id, index);
     }
 }

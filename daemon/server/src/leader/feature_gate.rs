@@ -22,13 +22,13 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the cluster's command set as high as all servers allow. Never returns.
 pub(super) async fn upgrade_command_set(server: Server) {
-    let mut replaced = server.watch_state_replaced();
+    let mut state_replaced = server.watch_state_replaced();
     loop {
         let local_set = server.raft().command_set();
         if server.state().command_set() >= local_set {
             server.set_outdated_servers(Vec::new());
             // Only a restore can lower the set, because the snapshot may come from an older release.
-            if replaced.changed().await.is_err() {
+            if state_replaced.changed().await.is_err() {
                 return;
             }
             continue;

@@ -95,15 +95,15 @@ async fn collect_selected(
     let no_recheck: Recheck = |_, command| command;
     // Jobs come first, because their evaluations are deleted with them. Nodes come last, because they must be empty.
     let steps: [(bool, Find, Recheck); 4] = [
-        (collect_jobs, jobs::find, jobs::retain_deleted_jobs),
+        (collect_jobs, jobs::find, jobs::retain_objects_of_deleted_jobs),
         (collect_others, evaluations::find, no_recheck),
         (collect_others, deployments::find, no_recheck),
         (collect_others, nodes::find, no_recheck),
     ];
     for (_, find, recheck) in steps.into_iter().filter(|(is_selected, ..)| *is_selected) {
         let state = server.state();
-        let found = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
-        for command in found.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
+        let commands = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
+        for command in commands.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
             let state_before = server.state();
             let command = recheck(&state_before, command);
             let nodes: Vec<_> = match &command {
@@ -115,7 +115,7 @@ async fn collect_selected(
             drop(state_before);
             server.commit(command).await?;
             for node in nodes.iter().filter(|node| server.state().node(node.id).is_none()) {
-                crate::nodes::log::removed(node, "garbage collected");
+                crate::nodes::log::log_removal(node, "garbage collected");
             }
         }
     }

@@ -161,9 +161,9 @@ impl LostServers {
 }
 
 /// Records the time since the last contact with each other voter.
-fn record_last_contact(others: &[PeerHealth]) {
-    for since in others.iter().filter_map(|peer| peer.last_contact) {
-        metrics::histogram!("nomad.raft.leader.lastContact").record(since.as_secs_f64() * 1e3);
+fn record_last_contact(other_voters: &[PeerHealth]) {
+    for elapsed in other_voters.iter().filter_map(|peer| peer.last_contact) {
+        metrics::histogram!("nomad.raft.leader.lastContact").record(elapsed.as_secs_f64() * 1e3);
     }
 }
 

@@ -19,7 +19,7 @@ use crate::server::Server;
 use crate::{acl, variables, volumes, worker};
 
 /// How often evaluations with rejected plans are checked for a retry. `blocked` holds the backoff of each.
-const CONFLICT_INTERVAL: Duration = Duration::from_secs(1);
+const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows leadership changes until Raft shuts down.
 pub(crate) async fn follow_leadership(server: Server) {
@@ -30,19 +30,19 @@ pub(crate) async fn follow_leadership(server: Server) {
                 return;
             }
         }
-        let leader_tasks = establish(&server).await;
+        let leader_tasks = establish_leadership(&server).await;
         while leadership.borrow_and_update().is_leader {
             if leadership.changed().await.is_err() {
                 break;
             }
         }
         tracing::info!("cluster leadership lost");
-        revoke(&server, &leader_tasks).await;
+        revoke_leadership(&server, &leader_tasks).await;
     }
 }
 
 /// Stops the leader's loops and clears the leader-only state.
-async fn revoke(server: &Server, leader_tasks: &Tasks) {
+async fn revoke_leadership(server: &Server, leader_tasks: &Tasks) {
     leader_tasks.shutdown().await;
     server.queue().clear();
     server.liveness().clear();
@@ -50,7 +50,7 @@ async fn revoke(server: &Server, leader_tasks: &Tasks) {
     gauges::update_gauges(server);
 }
 
-async fn establish(server: &Server) -> Tasks {
+async fn establish_leadership(server: &Server) -> Tasks {
     let leader_tasks = server.new_leader_tasks();
     server.record_leader_seen();
     server.update_cluster_mode();
@@ -62,7 +62,7 @@ async fn establish(server: &Server) -> Tasks {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     warn_of_ignored_defaults(server);
-    let loops = Loops { server, tasks: &leader_tasks };
+    let loops = LoopSpawner { server, tasks: &leader_tasks };
     loops.start("evaluation-enqueuer", enqueue::watch);
     loops.start("broker-timers", run_timers);
     loops.start("evaluation-outbox", outbox::run);
@@ -91,12 +91,12 @@ async fn establish(server: &Server) -> Tasks {
 }
 
 /// Starts the leader's loops for one term.
-struct Loops<'a> {
+struct LoopSpawner<'a> {
     server: &'a Server,
     tasks: &'a Tasks,
 }
 
-impl Loops<'_> {
+impl LoopSpawner<'_> {
     /// Every leader loop begins by reading the state, so one that ends is restarted.
     fn start<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: fn(Server) -> F) {
         let server = self.server.clone();
@@ -133,13 +133,13 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     }
     if state.scheduler_configuration().create_index == 0 {
         let config = server.config().scheduler.clone();
-        let set = SchedulerConfigurationSet { config, check_index: Some(0) };
+        let command = SchedulerConfigurationSet { config, check_index: Some(0) };
         // If an operator has set it meanwhile, that value stays.
-        let _ = server.commit(Command::SchedulerConfigurationSet(set)).await;
+        let _ = server.commit(Command::SchedulerConfigurationSet(command)).await;
     }
     if state.autopilot_configuration().is_none() {
-        let set = AutopilotConfigurationSet { config: server.config().autopilot.into(), check_index: Some(0) };
-        let _ = server.commit(Command::AutopilotConfigurationSet(set)).await;
+        let command = AutopilotConfigurationSet { config: server.config().autopilot.into(), check_index: Some(0) };
+        let _ = server.commit(Command::AutopilotConfigurationSet(command)).await;
     }
     keyring::ensure_active_key(server).await
 }
@@ -173,7 +173,7 @@ async fn run_timers(server: Server) {
 
 async fn unblock_conflicts(server: Server) {
     loop {
-        tokio::time::sleep(CONFLICT_INTERVAL).await;
+        tokio::time::sleep(CONFLICT_RETRY_INTERVAL).await;
         server.queue().unblock_conflicts();
     }
 }
@@ -226,7 +226,7 @@ mod tests {
         server.record_heartbeat(NodeId([1; 16]));
         gauges::update_gauges(&server);
         assert_eq!(gauge.value(), 1.0);
-        revoke(&server, &server.new_leader_tasks()).await;
+        revoke_leadership(&server, &server.new_leader_tasks()).await;
         assert_eq!(gauge.value(), 0.0);
     }
 }

@@ -36,7 +36,8 @@ async fn write_once(server: &Server, entries: &[OutboxEntry]) -> EndpointResult<
 fn status_updates(server: &Server, outbox: &[OutboxEntry]) -> Vec<Evaluation> {
     let (state, runtime) = (server.state(), server.runtime());
     let mut updates = Vec::with_capacity(outbox.len());
-    for entry in outbox { match entry {
+    for entry in outbox {
+        match entry {
             OutboxEntry::Superseded(id) => {
                 if let Some(evaluation) = state.evaluation(*id).filter(|evaluation| !evaluation.status.is_terminal()) {
                     updates.push(Evaluation {

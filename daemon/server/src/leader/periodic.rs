@@ -107,14 +107,14 @@ fn apply_entry(timers: &mut Timers, state: &State, applied: &AppliedEntry) {
 
 fn refresh_timer(timers: &mut Timers, state: &State, key: &JobKey, attempted: Time) {
     match state.last_launch(&key.namespace, &key.id).zip(state.job(&key.namespace, &key.id)) {
-        Some((last, job)) => timers.set(job, last.max(attempted)),
+        Some((last_launch, job)) => timers.set(job, last_launch.max(attempted)),
         None => timers.remove(key),
     }
 }
 
 fn rescan(timers: &mut Timers, state: &State) {
     timers.retain(|key| state.last_launch(&key.namespace, &key.id).is_some());
-    for (job, last) in state.periodic_jobs() {
-        timers.set(job, last);
+    for (job, last_launch) in state.periodic_jobs() {
+        timers.set(job, last_launch);
     }
 }

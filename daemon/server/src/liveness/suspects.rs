@@ -213,7 +213,7 @@ mod tests {
     const A: NodeId = NodeId([1; 16]);
     const FULL_CONTACT: PeerContact = PeerContact { other_voters: 2, in_contact: 2 };
 
-    fn at(milliseconds: i64) -> Time {
+    fn time_at(milliseconds: i64) -> Time {
         Time(milliseconds * 1_000_000)
     }
     fn node(number: usize) -> NodeId {
@@ -225,89 +225,89 @@ mod tests {
     #[test]
     fn missed_keepalives_trigger_a_probe_and_a_timeout_marks_the_node_dead() {
         let mut suspects = Suspects::default();
-        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
-        assert_eq!(suspects.start_due_probes(8, at(0)), [A]);
-        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(100));
-        assert_eq!(suspects.start_due_probes(8, at(100)), [], "one probe at a time");
-        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, at(600));
-        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(600)), [A]);
-        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(700)), []);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, time_at(0));
+        assert_eq!(suspects.start_due_probes(8, time_at(0)), [A]);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, time_at(100));
+        assert_eq!(suspects.start_due_probes(8, time_at(100)), [], "one probe at a time");
+        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, time_at(600));
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, time_at(600)), [A]);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, time_at(700)), []);
         assert!(suspects.is_empty());
     }
 
     #[test]
     fn a_refused_probe_is_repeated_after_the_grace_period() {
         let mut suspects = Suspects::default();
-        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
-        suspects.start_due_probes(8, at(0));
-        suspects.record_probe(A, ProbeResult::Refused, GRACE, at(0));
-        assert_eq!(suspects.start_due_probes(8, at(9_999)), []);
-        assert_eq!(suspects.start_due_probes(8, at(10_000)), [A]);
-        suspects.record_probe(A, ProbeResult::Refused, GRACE, at(10_000));
-        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(10_000)), [A]);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, time_at(0));
+        suspects.start_due_probes(8, time_at(0));
+        suspects.record_probe(A, ProbeResult::Refused, GRACE, time_at(0));
+        assert_eq!(suspects.start_due_probes(8, time_at(9_999)), []);
+        assert_eq!(suspects.start_due_probes(8, time_at(10_000)), [A]);
+        suspects.record_probe(A, ProbeResult::Refused, GRACE, time_at(10_000));
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, time_at(10_000)), [A]);
     }
 
     #[test]
     fn a_closed_stream_is_probed_only_after_the_grace_period() {
         let mut suspects = Suspects::default();
-        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(0));
-        assert_eq!(suspects.start_due_probes(8, at(9_000)), []);
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, time_at(0));
+        assert_eq!(suspects.start_due_probes(8, time_at(9_000)), []);
         suspects.clear_suspicion(A);
-        assert_eq!(suspects.start_due_probes(8, at(20_000)), []);
-        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(20_000));
-        assert_eq!(suspects.start_due_probes(8, at(30_000)), [A]);
-        suspects.record_probe(A, ProbeResult::Connected, GRACE, at(30_000));
+        assert_eq!(suspects.start_due_probes(8, time_at(20_000)), []);
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, time_at(20_000));
+        assert_eq!(suspects.start_due_probes(8, time_at(30_000)), [A]);
+        suspects.record_probe(A, ProbeResult::Connected, GRACE, time_at(30_000));
         assert!(suspects.is_empty());
     }
 
     #[test]
     fn a_hung_agent_that_accepts_connections_is_left_to_heartbeat_expiry() {
         let mut suspects = Suspects::default();
-        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, time_at(0));
         for round in 0..5 {
-            assert_eq!(suspects.start_due_probes(8, at(round * 10_000)), [A]);
-            suspects.record_probe(A, ProbeResult::Accepted, GRACE, at(round * 10_000));
+            assert_eq!(suspects.start_due_probes(8, time_at(round * 10_000)), [A]);
+            suspects.record_probe(A, ProbeResult::Accepted, GRACE, time_at(round * 10_000));
         }
-        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(50_000)), []);
-        suspects.mark_dead(A, at(50_000));
-        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, at(50_000)), [A]);
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, time_at(50_000)), []);
+        suspects.mark_dead(A, time_at(50_000));
+        assert_eq!(suspects.take_dead(10, FULL_CONTACT, GRACE, time_at(50_000)), [A]);
     }
 
     #[test]
     fn an_earlier_suspicion_does_not_delay_detecting_a_dead_host() {
         // The node was briefly suspect because its agent was slow.
         let mut suspects = Suspects::default();
-        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(0));
-        suspects.start_due_probes(8, at(0));
-        suspects.record_probe(A, ProbeResult::Accepted, GRACE, at(100));
-        assert_eq!(suspects.start_due_probes(8, at(2_099)), [], "the next probe waits for the interval");
-        assert_eq!(suspects.start_due_probes(8, at(2_100)), [A]);
-        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, at(2_700));
-        assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, at(2_700)), [A]);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, time_at(0));
+        suspects.start_due_probes(8, time_at(0));
+        suspects.record_probe(A, ProbeResult::Accepted, GRACE, time_at(100));
+        assert_eq!(suspects.start_due_probes(8, time_at(2_099)), [], "the next probe waits for the interval");
+        assert_eq!(suspects.start_due_probes(8, time_at(2_100)), [A]);
+        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, time_at(2_700));
+        assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, time_at(2_700)), [A]);
         // The node moved to another server, which the first one took for a restart.
-        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(10_000));
-        assert_eq!(suspects.start_due_probes(8, at(11_000)), []);
-        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, at(12_000));
-        suspects.report(A, SuspectReason::StreamClosed, GRACE, at(12_000));
-        assert_eq!(suspects.start_due_probes(8, at(12_000)), [A]);
-        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, at(12_600));
-        assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, at(12_600)), [A]);
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, time_at(10_000));
+        assert_eq!(suspects.start_due_probes(8, time_at(11_000)), []);
+        suspects.report(A, SuspectReason::MissedKeepalives, GRACE, time_at(12_000));
+        suspects.report(A, SuspectReason::StreamClosed, GRACE, time_at(12_000));
+        assert_eq!(suspects.start_due_probes(8, time_at(12_000)), [A]);
+        suspects.record_probe(A, ProbeResult::NoResponse, GRACE, time_at(12_600));
+        assert_eq!(suspects.take_dead(5_000, FULL_CONTACT, GRACE, time_at(12_600)), [A]);
     }
 
     #[test]
     fn many_hung_agents_do_not_delay_the_probe_of_another_node() {
         let mut suspects = Suspects::default();
         for number in 0..100 {
-            suspects.report(node(number), SuspectReason::MissedKeepalives, GRACE, at(0));
+            suspects.report(node(number), SuspectReason::MissedKeepalives, GRACE, time_at(0));
         }
         let last = node(100);
-        suspects.report(last, SuspectReason::MissedKeepalives, GRACE, at(1));
+        suspects.report(last, SuspectReason::MissedKeepalives, GRACE, time_at(1));
         let mut now = 1;
         let probed = (0..20).find(|_| {
             now += 3_000;
-            let due_probes = suspects.start_due_probes(8, at(now));
+            let due_probes = suspects.start_due_probes(8, time_at(now));
             for id in &due_probes {
-                suspects.record_probe(*id, ProbeResult::Accepted, GRACE, at(now));
+                suspects.record_probe(*id, ProbeResult::Accepted, GRACE, time_at(now));
             }
             due_probes.contains(&last)
         });
@@ -318,22 +318,22 @@ mod tests {
     fn a_partitioned_leader_delays_marking_many_nodes_down() {
         let mut suspects = Suspects::default();
         for number in 0..4 {
-            suspects.mark_dead(node(number), at(0));
+            suspects.mark_dead(node(number), time_at(0));
         }
         let partitioned = PeerContact { other_voters: 2, in_contact: 1 };
-        assert_eq!(suspects.take_dead(9, partitioned, GRACE, at(100)), []);
+        assert_eq!(suspects.take_dead(9, partitioned, GRACE, time_at(100)), []);
         suspects.clear_suspicion(node(0));
         assert_eq!(
-            suspects.take_dead(9, FULL_CONTACT, GRACE, at(200)).len(),
+            suspects.take_dead(9, FULL_CONTACT, GRACE, time_at(200)).len(),
             3,
             "the leader has contact with all servers again"
         );
         for number in 0..4 {
-            suspects.mark_dead(node(number), at(300));
+            suspects.mark_dead(node(number), time_at(300));
         }
-        assert_eq!(suspects.take_dead(9, partitioned, GRACE, at(5_000)), []);
+        assert_eq!(suspects.take_dead(9, partitioned, GRACE, time_at(5_000)), []);
         assert_eq!(
-            suspects.take_dead(9, partitioned, GRACE, at(10_300)).len(),
+            suspects.take_dead(9, partitioned, GRACE, time_at(10_300)).len(),
             3,
             "a permanently lost server delays this only by the grace period"
         );
@@ -341,7 +341,7 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        SuspectReason(usize, bool),
+        Report(usize, bool),
         Heartbeat(usize),
         ProbeFinished(usize, u8),
         Expire(usize),
@@ -350,7 +350,7 @@ mod tests {
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
-            (0..40_usize, any::<bool>()).prop_map(|(node, silent)| Step::SuspectReason(node, silent)),
+            (0..40_usize, any::<bool>()).prop_map(|(node, missed_keepalives)| Step::Report(node, missed_keepalives)),
             (0..40_usize).prop_map(Step::Heartbeat),
             (0..40_usize, 0..4_u8).prop_map(|(node, result)| Step::ProbeFinished(node, result)),
             (0..40_usize).prop_map(Step::Expire),
@@ -371,9 +371,9 @@ mod tests {
             let mut marked_at: VecDeque<i64> = VecDeque::new();
             for step in steps {
                 match step {
-                    Step::SuspectReason(number, silent) => {
-                        let report = if silent { SuspectReason::MissedKeepalives } else { SuspectReason::StreamClosed };
-                        suspects.report(node(number), report, GRACE, at(now));
+                    Step::Report(number, missed_keepalives) => {
+                        let reason = if missed_keepalives { SuspectReason::MissedKeepalives } else { SuspectReason::StreamClosed };
+                        suspects.report(node(number), reason, GRACE, time_at(now));
                     }
                     Step::Heartbeat(number) => {
                         suspects.clear_suspicion(node(number));
@@ -385,21 +385,21 @@ mod tests {
                         if probed.remove(&node(number)) && matches!(result, ProbeResult::NoResponse | ProbeResult::Refused) {
                             evidence.insert(node(number));
                         }
-                        suspects.record_probe(node(number), result, GRACE, at(now));
+                        suspects.record_probe(node(number), result, GRACE, time_at(now));
                     }
                     Step::Expire(number) => {
                         evidence.insert(node(number));
                         probed.remove(&node(number));
-                        suspects.mark_dead(node(number), at(now));
+                        suspects.mark_dead(node(number), time_at(now));
                     }
                     Step::Wait(milliseconds) => now += milliseconds,
                 }
-                for id in suspects.start_due_probes(5, at(now)) {
+                for id in suspects.start_due_probes(5, time_at(now)) {
                     prop_assert!(probed.insert(id), "one probe at a time");
                 }
                 prop_assert!(suspects.probes_in_flight <= 5);
                 prop_assert_eq!(suspects.probes_in_flight, probed.len());
-                for id in suspects.take_dead(40, FULL_CONTACT, GRACE, at(now)) {
+                for id in suspects.take_dead(40, FULL_CONTACT, GRACE, time_at(now)) {
                     prop_assert!(evidence.remove(&id), "marked dead without evidence of failure");
                     marked_at.push_back(now);
                 }

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nomadd_gossip::hosts::{
-    ADDRESS_ATTRIBUTE, ADDRESS_TAG, Credentials, PoolCredentials, Push, ServerRecord, WitnessReport, role, state,
+    ADDRESS_ATTRIBUTE, ADDRESS_TAG, Credentials, PoolCredentials, Push, ServerRecord, WitnessReport, role_name,
+    status_name,
 };
 use nomadd_gossip::{Keyring, Member, Status};
 use nomadd_model::{Bytes, Host, Node, NodeId, NodeStatus, SecretId};
@@ -72,8 +73,8 @@ pub fn list(server: &Server) -> Vec<Host> {
             id: tag("id"),
             name: member.name.strip_suffix(&suffix).unwrap_or(&member.name).to_owned(),
             address: tag(ADDRESS_TAG),
-            role: role(true, false).to_owned(),
-            status: state(member.status).to_owned(),
+            role: role_name(true, false).to_owned(),
+            status: status_name(member.status).to_owned(),
             datacenter: tag("dc"),
             version: tag("nomadd"),
         }
@@ -85,15 +86,15 @@ pub fn list(server: &Server) -> Vec<Host> {
         let address = attribute(ADDRESS_ATTRIBUTE);
         match servers.iter().position(|host| *host.name == *node.name && host.address == address) {
             Some(position) => {
-                let role = role(true, true).to_owned();
+                let role = role_name(true, true).to_owned();
                 hosts.push(Host { id: node.id.to_string(), role, ..servers.swap_remove(position) });
             }
             None => hosts.push(Host {
                 id: node.id.to_string(),
                 name: node.name.to_string(),
                 address,
-                role: role(false, true).to_owned(),
-                status: state(if is_lost(node) { Status::Failed } else { Status::Alive }).to_owned(),
+                role: role_name(false, true).to_owned(),
+                status: status_name(if is_lost(node) { Status::Failed } else { Status::Alive }).to_owned(),
                 datacenter: node.datacenter.to_string(),
                 version: attribute("nomadd.version"),
             }),

@@ -70,12 +70,12 @@ impl Witnesses {
     }
 
     /// Accepts the result of a probe, but only from the node that the request was sent to.
-    pub(super) fn report(&self, witness: NodeId, id: u64, sighting: Option<ProbeResult>) {
+    pub(super) fn report(&self, witness: NodeId, id: u64, result: Option<ProbeResult>) {
         let mut inner = self.lock();
         if inner.pending.get(&id).is_some_and(|(expected_witness, _)| *expected_witness == witness)
             && let Some((_, reply)) = inner.pending.remove(&id)
         {
-            let _ignored = reply.send(sighting);
+            let _ignored = reply.send(result);
         }
     }
 
@@ -207,9 +207,9 @@ fn is_unreachable(observations: &[Observation]) -> bool {
     !observations.is_empty() && observations.iter().all(|observation| observation.result == ProbeResult::NoResponse)
 }
 
-fn probe_spec(address: SocketAddr, attempts: &[Duration], timeout: Duration) -> Probe {
+fn probe_spec(address: SocketAddr, attempt_offsets: &[Duration], timeout: Duration) -> Probe {
     let millis = |duration: &Duration| u16::try_from(duration.as_millis()).unwrap_or(u16::MAX);
-    Probe { address, attempts_ms: attempts.iter().map(millis).collect(), timeout_ms: millis(&timeout) }
+    Probe { address, attempts_ms: attempt_offsets.iter().map(millis).collect(), timeout_ms: millis(&timeout) }
 }
 
 #[cfg(test)]
@@ -222,10 +222,8 @@ mod tests {
 
     #[test]
     fn a_host_is_unreachable_only_if_all_reported_probes_time_out() {
-        let unreachable_with = |sightings: &[ProbeResult]| {
-            is_unreachable(
-                &sightings.iter().map(|&result| Observation { witness: WITNESS, result }).collect::<Vec<_>>(),
-            )
+        let unreachable_with = |results: &[ProbeResult]| {
+            is_unreachable(&results.iter().map(|&result| Observation { witness: WITNESS, result }).collect::<Vec<_>>())
         };
         assert!(
             unreachable_with(&[ProbeResult::NoResponse])

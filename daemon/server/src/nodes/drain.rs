@@ -6,7 +6,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, NodeDrainSet};
 
-use super::{commit_node_change, find, new_event};
+use super::{commit_node_change, find_node, new_event};
 use crate::allocations;
 use crate::caller::Caller;
 use crate::error::EndpointResult;
@@ -43,7 +43,7 @@ pub async fn drain(
     // As in Nomad, the node ID comes from the path, and the one in the body is ignored.
     let NodeUpdateDrainRequest { drain_spec, mark_eligible, meta, node_id: _ } = request;
     let state = server.state();
-    let node = find(&state, id)?;
+    let node = find_node(&state, id)?;
     let now = server.now();
     let strategy = drain_spec.map(|spec| build_strategy(node.drain_strategy.as_ref(), &spec, now));
     let message = match (&node.drain_strategy, &strategy) {
@@ -119,38 +119,38 @@ mod tests {
     use super::*;
     use nomadd_model::Duration;
 
-    fn at(seconds: i64) -> Time {
+    fn time_at(seconds: i64) -> Time {
         Time(seconds * 1_000_000_000 + 5)
     }
 
     #[test]
     fn a_changed_drain_keeps_its_start_time_and_gets_a_new_deadline() {
         let one_minute = DrainSpec { deadline: Duration::from_secs(60), ignore_system_jobs: false };
-        let first = build_strategy(None, &one_minute, at(100));
-        assert_eq!((first.started_at, first.force_deadline), (at(100), at(160)));
-        let second = build_strategy(Some(&first), &one_minute, at(130));
-        assert_eq!((second.started_at, second.force_deadline), (at(100), at(190)));
+        let first = build_strategy(None, &one_minute, time_at(100));
+        assert_eq!((first.started_at, first.force_deadline), (time_at(100), time_at(160)));
+        let second = build_strategy(Some(&first), &one_minute, time_at(130));
+        assert_eq!((second.started_at, second.force_deadline), (time_at(100), time_at(190)));
         for deadline in [Duration(0), Duration(-1)] {
             let spec = DrainSpec { deadline, ignore_system_jobs: true };
-            assert_eq!(build_strategy(None, &spec, at(1)).force_deadline, Time::default(), "{deadline:?}");
+            assert_eq!(build_strategy(None, &spec, time_at(1)).force_deadline, Time::default(), "{deadline:?}");
         }
     }
 
     #[test]
     fn drain_metadata_persists_until_the_next_drain_starts() {
-        let strategy = DrainStrategy { started_at: at(100), ..DrainStrategy::default() };
+        let strategy = DrainStrategy { started_at: time_at(100), ..DrainStrategy::default() };
         let mut node = Node::default();
-        let started = drain_metadata(&node, Some(&strategy), DrainStatus::Draining, at(100));
+        let started = drain_metadata(&node, Some(&strategy), DrainStatus::Draining, time_at(100));
         assert_eq!((started.started_at.0, started.status.as_str()), (100_000_000_000, "draining"));
         node.last_drain = Some(DrainMetadata { meta: [("who".into(), "me".into())].into(), ..started });
         node.drain_strategy = Some(strategy);
-        let completed = drain_metadata(&node, None, DrainStatus::Complete, at(130));
+        let completed = drain_metadata(&node, None, DrainStatus::Complete, time_at(130));
         assert_eq!((completed.started_at.0, completed.updated_at.0), (100_000_000_000, 130_000_000_000));
         assert_eq!((completed.status.as_str(), completed.meta.len()), ("complete", 1));
         node.drain_strategy = None;
         node.last_drain = Some(completed);
-        let second_drain = DrainStrategy { started_at: at(200), ..DrainStrategy::default() };
-        let next = drain_metadata(&node, Some(&second_drain), DrainStatus::Draining, at(200));
+        let second_drain = DrainStrategy { started_at: time_at(200), ..DrainStrategy::default() };
+        let next = drain_metadata(&node, Some(&second_drain), DrainStatus::Draining, time_at(200));
         assert_eq!((next.started_at.0, next.meta.len()), (200_000_000_000, 0));
     }
 }

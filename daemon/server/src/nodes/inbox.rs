@@ -204,7 +204,7 @@ pub(crate) async fn deliver_changes(server: Server) {
     loop {
         match events.recv().await {
             Ok(batch) if batch.state_replaced => server.inboxes().notify_state_replaced(),
-            Ok(batch) => server.inboxes().deliver(&batch.assigned),
+            Ok(batch) => server.inboxes().deliver(&batch.node_updates),
             Err(RecvError::Lagged(_)) => server.inboxes().request_rescan(),
             Err(RecvError::Closed) => return,
         }

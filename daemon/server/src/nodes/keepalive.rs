@@ -49,7 +49,8 @@ pub(crate) async fn watch(server: Server) {
             server.streams().record_stall();
             continue;
         }
-        let unresponsive_nodes = server.streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL); if unresponsive_nodes.is_empty() {
+        let unresponsive_nodes = server.streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL);
+        if unresponsive_nodes.is_empty() {
             continue;
         }
         let state = server.state();

@@ -3,14 +3,14 @@
 use nomadd_model::{Node, NodeStatus};
 
 /// Logs that a node registered or reported a new status itself. `old` is `None` for a new node.
-pub(crate) fn status_reported(node: &Node, old: Option<NodeStatus>, new: NodeStatus) {
+pub(crate) fn log_status_change(node: &Node, old: Option<NodeStatus>, new: NodeStatus) {
     if let Some(message) = transition_message(old, new) {
         tracing::info!(node = %node.id, name = %node.name, datacenter = %node.datacenter, "{message}");
     }
 }
 
 /// Logs that a node was purged or garbage collected.
-pub(crate) fn removed(node: &Node, reason: &str) {
+pub(crate) fn log_removal(node: &Node, reason: &str) {
     tracing::info!(node = %node.id, name = %node.name, reason, "node removed");
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
         let build_command =
             |evaluations| Command::NodeRegister(NodeRegister { node: node.clone(), secret, evaluations });
         commit_node_change(server, affected_node, build_command).await?;
-        log::status_reported(&node, old.map(|old| old.status), node.status);
+        log::log_status_change(&node, old.map(|old| old.status), node.status);
     }
     let ttl = server.record_heartbeat(id);
     Ok((server.state().index(), hold_down.map_or(ttl, |hold_down| hold_down.min(ttl))))
@@ -105,7 +105,7 @@ pub(crate) async fn heartbeat(
             Command::NodeStatus(NodeStatusSet { id, status, event, evaluations, ..NodeStatusSet::default() })
         };
         commit_node_change(server, affected_node, build_command).await?;
-        log::status_reported(node, Some(node.status), status);
+        log::log_status_change(node, Some(node.status), status);
     }
     if status == NodeStatus::Down {
         server.liveness().forget(id);

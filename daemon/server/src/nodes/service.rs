@@ -86,7 +86,9 @@ impl Service for NodeService {
                 // Another server may have sent the node an allocation that this one has not applied yet. Its update
                 // must not be dropped as unknown.
                 let state = self.0.state();
-                let has_unknown_allocation = updates.iter().any(|update| state.allocation(update.id).is_none()); drop(state); if has_unknown_allocation {
+                let has_unknown_allocation = updates.iter().any(|update| state.allocation(update.id).is_none());
+                drop(state);
+                if has_unknown_allocation {
                     self.0.barrier().await.map_err(rpc_error)?;
                 }
                 let report = NodeReport { node_id, updates, sequence };

@@ -47,7 +47,7 @@ struct Subscriber<'s> {
     node_id: NodeId,
     /// The address of the agent's HTTP API.
     address: Text,
-    lean: bool,
+    deduplicate_jobs: bool,
     sent: BTreeMap<AllocationId, SentVersion>,
     /// Whether the last message was truncated.
     is_truncated: bool,
@@ -60,12 +60,13 @@ pub(super) async fn push(
     server: Server,
     node_id: NodeId,
     address: Text,
-    lean: bool,
+    deduplicate_jobs: bool,
     known: Vec<KnownAllocation>,
     updates: mpsc::Sender<Vec<u8>>,
 ) {
     let inbox = server.inboxes().open(node_id);
-    let subscriber = Subscriber { server: &server, node_id, address, lean, sent: BTreeMap::new(), is_truncated: false };
+    let subscriber =
+        Subscriber { server: &server, node_id, address, deduplicate_jobs, sent: BTreeMap::new(), is_truncated: false };
     if let Err(error) = subscriber.run(known, &inbox, updates).await {
         tracing::error!(node = %node_id, %error, "failed to send a node its allocations");
     }
@@ -204,7 +205,7 @@ impl Subscriber<'_> {
         }
         let job = state.job_for_allocation(allocation);
         let mut assigned = AssignedAllocation { allocation: allocation.clone(), job: None };
-        if self.lean {
+        if self.deduplicate_jobs {
             assigned.allocation.metrics = None;
             let has_job = previous.is_some_and(|previous| {
                 (previous.job_create_index, previous.job_version) == (current.job_create_index, current.job_version)

@@ -43,12 +43,12 @@ pub(crate) struct CommittedReport {
 }
 
 /// Writes reports.
-pub(crate) struct ClientUpdates {
+pub(crate) struct ClientUpdateWriter {
     pub(crate) raft: Raft,
     pub(crate) runtime: Runtime,
 }
 
-impl BatchWriter for ClientUpdates {
+impl BatchWriter for ClientUpdateWriter {
     type Item = NodeReport;
     type Output = CommittedReport;
     /// The number of reports, and whether they were downgraded.
@@ -135,8 +135,8 @@ fn to_client_update(stored: &Allocation, update: AllocationUpdate, sequence: u64
         // Servers own the canary flag and the health timestamp, from which the progress deadline counts.
         deployment_status: deployment_status.map(|status| {
             let stored = stored.deployment_status.clone().unwrap_or_default();
-            let since = Some(stored.timestamp).filter(|_| stored.healthy == status.healthy);
-            AllocDeploymentStatus { canary: stored.canary, timestamp: since.unwrap_or_default(), ..status }
+            let timestamp = Some(stored.timestamp).filter(|_| stored.healthy == status.healthy);
+            AllocDeploymentStatus { canary: stored.canary, timestamp: timestamp.unwrap_or_default(), ..status }
         }),
         network_status: network_status.map(Box::new),
         services,
@@ -275,13 +275,13 @@ mod tests {
     fn client_updates_get_server_timestamps() {
         let healthy =
             |nanos| AllocDeploymentStatus { healthy: Some(true), timestamp: Time(nanos), ..Default::default() };
-        for (stored, since) in [(None, 0), (Some(healthy(3)), 3)] {
+        for (stored, expected_nanos) in [(None, 0), (Some(healthy(3)), 3)] {
             let stored = Allocation { deployment_status: stored, ..Allocation::default() };
             let reported =
                 AllocationUpdate { time: Time(7), deployment_status: Some(healthy(7)), ..Default::default() };
             let written = to_client_update(&stored, reported, 1);
             // Zero means the time at which the update is applied.
-            assert_eq!((written.time, written.deployment_status), (Time(0), Some(healthy(since))));
+            assert_eq!((written.time, written.deployment_status), (Time(0), Some(healthy(expected_nanos))));
         }
     }
 

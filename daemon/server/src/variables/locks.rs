@@ -30,7 +30,7 @@ struct Timers {
 
 impl Renewals {
     /// The timers of the current leadership term.
-    fn current(server: &Server) -> MutexGuard<'_, Timers> {
+    fn lock_timers(server: &Server) -> MutexGuard<'_, Timers> {
         let term = server.raft().leadership().borrow().term;
         let mut timers = server.lock_renewals().0.lock().unwrap_or_else(PoisonError::into_inner);
         if timers.term != term {
@@ -73,8 +73,8 @@ impl Timers {
 /// Acquires the lock on a variable, which is created if it does not exist. Items in the request replace the stored
 /// ones.
 pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<WriteOutcome> {
-    validate::location(&server.state(), &request)?;
-    validate::items(&request.items)?;
+    validate::check_location(&server.state(), &request)?;
+    validate::check_items(&request.items)?;
     let (ttl, delay) = validate::lock_times(&request.lock.clone().unwrap_or_default())?;
     let id = ObjectId::from_random(server.runtime().seeds.id()).to_string();
     let lock = VariableLock { ttl: ttl.to_string(), lock_delay: delay.to_string(), id };
@@ -110,7 +110,7 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
     let stored = state.variable(&request.namespace, &request.path);
     let meta = &stored.ok_or_else(|| EndpointError::not_found("variable doesn't exist"))?.meta;
     let is_renewed = meta.lock.as_ref().filter(|lock| *lock_id(&request) == *lock.id).is_some_and(|lock| {
-        let mut timers = Renewals::current(server);
+        let mut timers = Renewals::lock_timers(server);
         let now = server.monotonic_now();
         let in_time = now < timers.deadlines(lock, now).0;
         if in_time {
@@ -128,7 +128,7 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
 pub(crate) async fn release_expired_locks(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::Variables)]);
     loop {
-        let (expired, next) = Renewals::current(&server).find_expired(&server.state(), server.monotonic_now());
+        let (expired, next) = Renewals::lock_timers(&server).find_expired(&server.state(), server.monotonic_now());
         let mut sleep_time = next.map_or(IDLE_INTERVAL, |next| next.since(server.monotonic_now()));
         for release in expired {
             if let Err(error) = server.propose(Command::VariableLockRelease(release)).await {

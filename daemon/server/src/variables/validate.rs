@@ -11,8 +11,8 @@ const MIN_LOCK_TTL: Duration = Duration::from_secs(10);
 const MAX_LOCK_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Checks that a variable may be written at its namespace and path.
-pub(super) fn location(state: &State, variable: &Variable) -> EndpointResult<()> {
-    path(&variable.path)?;
+pub(super) fn check_location(state: &State, variable: &Variable) -> EndpointResult<()> {
+    check_path(&variable.path)?;
     match variable.namespace.as_str() {
         "*" => Err(EndpointError::bad_request("can not target wildcard (\"*\") namespace")),
         name if state.namespace(name).is_none() => {
@@ -22,7 +22,7 @@ pub(super) fn location(state: &State, variable: &Variable) -> EndpointResult<()>
     }
 }
 
-fn path(path: &str) -> EndpointResult<()> {
+fn check_path(path: &str) -> EndpointResult<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte);
     if !(1..=MAX_PATH_LEN).contains(&path.len()) || !path.bytes().all(is_allowed) {
         let truncated: String = path.chars().take(MAX_PATH_LEN + 1).collect();
@@ -46,7 +46,7 @@ fn path(path: &str) -> EndpointResult<()> {
     Err(EndpointError::bad_request(reason))
 }
 
-pub(super) fn items(items: &SecretMap) -> EndpointResult<()> {
+pub(super) fn check_items(items: &SecretMap) -> EndpointResult<()> {
     let size: usize = items.iter().map(|(key, value)| key.len() + value.len()).sum();
     if size > MAX_VARIABLE_BYTES {
         return Err(EndpointError::bad_request(format!(
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn rejects_invalid_and_reserved_paths() {
         for valid in ["a", "app/db_1~x-y", "nomad/jobs", "nomad/jobs/a/b/c", "nomad/job-templates/t", "nomads/x"] {
-            assert_eq!(path(valid), Ok(()), "{valid}");
+            assert_eq!(check_path(valid), Ok(()), "{valid}");
         }
         for invalid in [
             "",
@@ -91,7 +91,7 @@ mod tests {
             "nomad/job-templates/a/b",
             &"a".repeat(129),
         ] {
-            assert_eq!(path(invalid).unwrap_err().status, 400, "{invalid}");
+            assert_eq!(check_path(invalid).unwrap_err().status, 400, "{invalid}");
         }
     }
 

@@ -40,7 +40,7 @@ impl InFlightClaims {
 
 /// Claims the volume of a `volume` block for an allocation of an authenticated node.
 pub(crate) async fn claim(server: &Server, node: NodeId, alloc_id: AllocationId, label: Text) -> VolumeClaimResponse {
-    let result = join_or_start(server, node, alloc_id, label).await;
+    let result = join_or_start_claim(server, node, alloc_id, label).await;
     result.unwrap_or_else(|error| VolumeClaimResponse { error: Some(error), ..VolumeClaimResponse::default() })
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> V
     release::commit_step(server, &key, claim.create_index, ReleaseStep::NodeUnpublished, "").await
 }
 
-async fn join_or_start(
+async fn join_or_start_claim(
     server: &Server,
     node: NodeId,
     alloc_id: AllocationId,
@@ -66,7 +66,7 @@ async fn join_or_start(
 ) -> VolumeResult<VolumeClaimResponse> {
     // The node may have received the allocation from a server that applied it sooner.
     server.barrier().await.map_err(retryable_error)?;
-    let (allocation, request) = find_request(server, node, alloc_id, &label)?;
+    let (allocation, request) = find_volume_request(server, node, alloc_id, &label)?;
     let key = (alloc_id, label);
     let mut receiver = {
         let mut in_flight = server.volumes().claims.lock();
@@ -91,7 +91,7 @@ async fn join_or_start(
     Ok(result)
 }
 
-fn find_request(
+fn find_volume_request(
     server: &Server,
     node: NodeId,
     id: AllocationId,
@@ -138,7 +138,7 @@ async fn claim_csi(
     let namespace = &allocation.namespace;
     let _lock = server.volumes().csi_volumes.lock(volume_key(namespace, &id)).await;
     if let Some(create) = request.create.as_ref().filter(|_| server.state().csi_volume(namespace, &id).is_none()) {
-        let volume = validate::csi(&server.state(), csi_definition(namespace, &id, request, create)?)
+        let volume = validate::check_csi_volume(&server.state(), csi_definition(namespace, &id, request, create)?)
             .map_err(permanent_error)?;
         csi::create_or_update(server, volume, csi::Origin::Create).await?;
     }
@@ -194,7 +194,7 @@ async fn claim_host(
         requested_capacity_max_bytes: parse_requested_capacity(&create.capacity_max)?,
         ..HostVolume::default()
     };
-    let volume = host::ensure(server, allocation.node_id, volume).await?;
+    let volume = host::ensure_volume(server, allocation.node_id, volume).await?;
     Ok(VolumeClaimResponse { host_volume: Some(volume), ..VolumeClaimResponse::default() })
 }
 

@@ -17,26 +17,26 @@ pub(super) fn is_required(plugin: &CSIPlugin) -> bool {
 
 /// Runs an operation on the healthy controller with the lowest node ID. Operations that change attachments or existing volumes
 /// run one at a time per plugin, because many storage providers fail when they overlap.
-pub(super) async fn call(server: &Server, plugin: &str, operation: VolumeOperation) -> VolumeResult<VolumeOutcome> {
+pub(super) async fn call(server: &Server, plugin_id: &str, operation: VolumeOperation) -> VolumeResult<VolumeOutcome> {
     use VolumeOperation::{Attach, Create, Delete, Detach, Expand};
     let _lock = match operation {
         Attach { .. } | Create { .. } | Delete { .. } | Detach { .. } | Expand { .. } => {
-            Some(server.volumes().plugins.lock(plugin.to_owned()).await)
+            Some(server.volumes().plugins.lock(plugin_id.to_owned()).await)
         }
         _ => None,
     };
     let node = {
         let state = server.state();
-        let controller = state.csi_controllers(plugin).next();
+        let controller = state.csi_controllers(plugin_id).next();
         let Some((node, info)) = controller else {
-            let csi_plugin = find_plugin(&state, plugin)?;
+            let csi_plugin = find_plugin(&state, plugin_id)?;
             if is_required(&csi_plugin) || csi_plugin.nodes.is_empty() {
-                return Err(retryable_error(format!("no healthy controllers for CSI plugin: {plugin}")));
+                return Err(retryable_error(format!("no healthy controllers for CSI plugin: {plugin_id}")));
             }
-            return Err(permanent_error(format!("plugin has no controller: {plugin}")));
+            return Err(permanent_error(format!("plugin has no controller: {plugin_id}")));
         };
         if let Some(capability) = missing_capability(&info.controller_info.clone().unwrap_or_default(), &operation) {
-            return Err(permanent_error(format!("plugin does not support {capability}: {plugin}")));
+            return Err(permanent_error(format!("plugin does not support {capability}: {plugin_id}")));
         }
         node.id
     };

@@ -57,7 +57,7 @@ pub async fn deregister(
     id: &str,
     force: Force,
 ) -> EndpointResult<u64> {
-    find(&server.state(), namespace, id)?;
+    find_volume(&server.state(), namespace, id)?;
     let deregister =
         CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::SkipNode };
     Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
@@ -74,7 +74,7 @@ pub async fn delete(
     let (key, task_server) = (volume_key(namespace, id), server.clone());
     run_to_completion(server, async move {
         let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
-        find(&task_server.state(), &key.namespace, &key.id)?;
+        find_volume(&task_server.state(), &key.namespace, &key.id)?;
         mark_deleting(&task_server, &key, true).await?;
         let deleted = finish_deletion(&task_server, &key, secrets).await;
         if deleted.is_err() {
@@ -99,7 +99,7 @@ pub async fn detach(
     force: Force,
 ) -> EndpointResult<u64> {
     let state = server.state();
-    let stored = find(&state, namespace, id)?;
+    let stored = find_volume(&state, namespace, id)?;
     let mut claims: Vec<_> = stored.claims.iter().filter(|claim| claim.node_id == node).collect();
     // The claim of a running allocation ends the request with an error, so it comes last.
     claims.sort_by_key(|claim| !state.is_claim_terminal(claim));
@@ -128,7 +128,7 @@ pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> Endpo
     Ok(index)
 }
 
-pub(super) fn find(state: &State, namespace: &str, id: &str) -> EndpointResult<Arc<StoredCsiVolume>> {
+pub(super) fn find_volume(state: &State, namespace: &str, id: &str) -> EndpointResult<Arc<StoredCsiVolume>> {
     state.csi_volume(namespace, id).cloned().ok_or_else(|| EndpointError::not_found(format!("volume not found: {id}")))
 }
 
@@ -141,8 +141,10 @@ async fn create_or_update_all(
     if !(1..=MAX_VOLUMES).contains(&volumes.len()) {
         return Err(EndpointError::bad_request(format!("a request must define 1 to {MAX_VOLUMES} volumes")));
     }
-    let volumes =
-        volumes.into_iter().map(|volume| validate::csi(&server.state(), volume)).collect::<EndpointResult<Vec<_>>>()?;
+    let volumes = volumes
+        .into_iter()
+        .map(|volume| validate::check_csi_volume(&server.state(), volume))
+        .collect::<EndpointResult<Vec<_>>>()?;
     let task_server = server.clone();
     run_to_completion(server, async move {
         let (mut index, mut views) = (0, Vec::new());

@@ -36,12 +36,12 @@ pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> 
 
 /// Deletes a volume that no allocation uses. With `force`, its record is removed even if its node cannot delete it.
 pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> EndpointResult<u64> {
-    let volume = find(&server.state(), namespace, id)?;
+    let volume = find_volume(&server.state(), namespace, id)?;
     let task_server = server.clone();
     run_to_completion(server, async move {
-        let _lock = lock(&task_server, &volume).await;
+        let _lock = lock_volume(&task_server, &volume).await;
         // A creation may have finished while this waited for the lock.
-        let volume = find(&task_server.state(), &volume.namespace, &volume.id)?;
+        let volume = find_volume(&task_server.state(), &volume.namespace, &volume.id)?;
         mark_deleting(&task_server, &volume, true).await?;
         if let Err(error) = delete_on_node(&task_server, &volume).await
             && force == Force::RequireNode
@@ -66,9 +66,9 @@ pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id
 }
 
 /// Returns the volume of a job's `create` block on a node, and creates it if it is missing.
-pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) -> VolumeResult<HostVolume> {
-    let volume = validate::host(&server.state(), prepare_for_create(volume)).map_err(permanent_error)?;
-    let _lock = lock(server, &volume).await;
+pub(super) async fn ensure_volume(server: &Server, node: NodeId, volume: HostVolume) -> VolumeResult<HostVolume> {
+    let volume = validate::check_host_volume(&server.state(), prepare_for_create(volume)).map_err(permanent_error)?;
+    let _lock = lock_volume(server, &volume).await;
     let stored = server.state().host_volume_on_node(node, &volume.name).cloned();
     match stored {
         Some(stored) if stored.volume.namespace != volume.namespace => {
@@ -95,7 +95,7 @@ pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> VolumeResu
     let find_deleting =
         || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
     let Some(stored) = find_deleting() else { return Ok(()) };
-    let _lock = lock(server, &stored.volume).await;
+    let _lock = lock_volume(server, &stored.volume).await;
     let Some(stored) = find_deleting() else { return Ok(()) };
     match delete_on_node(server, &stored.volume).await {
         Ok(()) => remove(server, &stored.volume).await.map(drop),
@@ -114,17 +114,17 @@ fn prepare_for_create(volume: HostVolume) -> HostVolume {
 
 async fn create_or_update(server: &Server, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     let state = server.state();
-    let mut volume = validate::host(&state, volume)?;
+    let mut volume = validate::check_host_volume(&state, volume)?;
     if volume.id.is_empty() {
         volume.node_id = select_node(&state, &volume)?.to_string();
     } else {
-        let old = find(&state, &volume.namespace, &volume.id)?;
+        let old = find_volume(&state, &volume.namespace, &volume.id)?;
         prepare_update(&mut volume, &old)?;
     }
     drop(state);
     let task_server = server.clone();
     run_to_completion(server, async move {
-        let _lock = lock(&task_server, &volume).await;
+        let _lock = lock_volume(&task_server, &volume).await;
         Ok(provision(&task_server, volume).await?)
     })
     .await
@@ -153,39 +153,39 @@ fn prepare_update(volume: &mut HostVolume, old: &HostVolume) -> EndpointResult<(
 /// The first node that is ready, has the plugin, meets pool and constraints, and has no volume of that name.
 fn select_node(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
     let is_requested = |node: &Node| volume.node_id.is_empty() || volume.node_id == node.id.to_string();
-    let (mut existing, mut infeasible) = (0, 0);
+    let (mut existing_count, mut infeasible_count) = (0, 0);
     for node in state.nodes().filter(|node| is_requested(node)) {
         let stored = state.host_volume_on_node(node.id, &volume.name);
         if stored.is_some_and(|stored| is_unfinished_attempt(&stored.volume, volume)) && is_feasible(node, volume) {
             return Ok(node.id);
         } else if stored.is_some() || node.host_volumes.contains_key(&volume.name) {
-            existing += 1;
+            existing_count += 1;
         } else if is_feasible(node, volume) {
             return Ok(node.id);
         } else {
-            infeasible += 1;
+            infeasible_count += 1;
         }
     }
-    if !volume.node_id.is_empty() && existing + infeasible == 0 {
+    if !volume.node_id.is_empty() && existing_count + infeasible_count == 0 {
         return Err(EndpointError::refused(format!(
             "could not place volume {:?}: no such node {}",
             volume.name, volume.node_id
         )));
     }
     Err(EndpointError::refused(format!(
-        "could not place volume {:?}: no node meets constraints: {existing} nodes had existing volume, 0 nodes filtered by node pool governance, {infeasible} nodes were infeasible",
+        "could not place volume {:?}: no node meets constraints: {existing_count} nodes had existing volume, 0 nodes filtered by node pool governance, {infeasible_count} nodes were infeasible",
         volume.name
     )))
 }
 
 fn is_feasible(node: &Node, volume: &HostVolume) -> bool {
     let id = node.id.to_string();
-    let plugin = format!("plugins.host_volume.{}.version", volume.plugin_id);
+    let plugin_attribute = format!("plugins.host_volume.{}.version", volume.plugin_id);
     let is_schedulable = !node.drain && node.scheduling_eligibility == nomadd_model::Eligibility::Eligible;
     node.status == NodeStatus::Ready
         && (is_schedulable || volume.node_id == id)
         && node.has_feature(Feature::DynamicHostVolumes)
-        && (volume.plugin_id.is_empty() || node.attributes.contains_key(plugin.as_str()))
+        && (volume.plugin_id.is_empty() || node.attributes.contains_key(plugin_attribute.as_str()))
         && (matches!(volume.node_pool.as_str(), "" | "all") || *node.node_pool == *volume.node_pool)
         && volume.constraints.iter().all(|required| {
             let (left, right) = (Target::parse(&required.l_target), Target::parse(&required.r_target));
@@ -270,12 +270,12 @@ fn volume_node<'a>(state: &'a State, volume: &HostVolume) -> VolumeResult<&'a No
     }
 }
 
-fn find(state: &State, namespace: &str, id: &str) -> EndpointResult<HostVolume> {
+fn find_volume(state: &State, namespace: &str, id: &str) -> EndpointResult<HostVolume> {
     let stored = state.host_volume(namespace, id);
     stored.map(|stored| stored.volume.clone()).ok_or_else(|| EndpointError::not_found(format!("no such volume: {id}")))
 }
 
-async fn lock(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
+async fn lock_volume(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
     server.volumes().host_volumes.lock((volume_key(&volume.namespace, &volume.name), volume.node_id.clone())).await
 }
 

@@ -131,8 +131,8 @@ async fn detach(server: &Server, claim: &StoredClaim, volume: VolumeResult<CSIVo
     let volume = volume?;
     // A deposed leader must not detach a volume that its successor has attached again.
     server.barrier().await.map_err(super::retryable_error)?;
-    let plugin = volume.plugin_id.clone();
+    let plugin_id = volume.plugin_id.clone();
     let operation = VolumeOperation::Detach { volume, external_node_id: claim.external_node_id.clone() };
-    controller::call(server, &plugin, operation).await?;
+    controller::call(server, &plugin_id, operation).await?;
     Ok(ReleaseStep::ControllerDetached)
 }

@@ -24,7 +24,8 @@ pub async fn create(
     let mut prepared = Vec::new();
     for request in requests {
         let state = server.state();
-        let mut volume = with_secrets(server, &state, &*csi::find(&state, namespace, &request.source_volume_id)?)?;
+        let mut volume =
+            with_secrets(server, &state, &*csi::find_volume(&state, namespace, &request.source_volume_id)?)?;
         if !request.plugin_id.is_empty() && request.plugin_id != volume.plugin_id {
             let text =
                 format!("volume {:?} belongs to plugin {:?}, not {:?}", volume.id, volume.plugin_id, request.plugin_id);

@@ -21,7 +21,7 @@ const HOST_ACCESS_MODES: [&str; 4] =
     ["single-node-reader-only", "single-node-writer", "single-node-single-writer", "single-node-multi-writer"];
 
 /// Returns the fields of a CSI volume that an operator may set, and resets those that servers compute.
-pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume> {
+pub(super) fn check_csi_volume(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume> {
     let mut problems = Vec::new();
     check_size(&request, &mut problems)?;
     let mut capabilities = request.requested_capabilities;
@@ -77,7 +77,7 @@ pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume
 }
 
 /// Checks a host volume, and gives it the default capability if it has none.
-pub(super) fn host(state: &State, mut volume: HostVolume) -> EndpointResult<HostVolume> {
+pub(super) fn check_host_volume(state: &State, mut volume: HostVolume) -> EndpointResult<HostVolume> {
     let mut problems = Vec::new();
     volume.allocations.clear();
     check_size(&volume, &mut problems)?;

@@ -67,7 +67,7 @@ async fn writes_are_rejected_without_acls_and_outside_the_authoritative_region()
 async fn invalid_objects_are_rejected_with_a_reason() {
     let host = start_with_acls().await;
     let server = &host.server;
-    let old = token_with_policy(&host, "p", "node { policy = \"read\" }").await;
+    let existing = token_with_policy(&host, "p", "node { policy = \"read\" }").await;
     let rejection = acl::put_token(server, from_json(json!({"Type": "client"}))).await.unwrap_err();
     assert_eq!(rejection.message, "token 0 invalid: 1 error occurred:\n\t* client token missing policies or roles\n\n");
     let unknown_accessor = "00000000-0000-4000-8000-000000000009";
@@ -76,14 +76,14 @@ async fn invalid_objects_are_rejected_with_a_reason() {
         (json!({"Type": "management", "ExpirationTTL": "25h"}), "cannot be more than 24h"),
         (json!({"Type": "client", "Roles": [{"Name": "absent"}]}), "cannot find role absent"),
         (json!({"Type": "management", "AccessorID": unknown_accessor}), "cannot find token"),
-        (json!({"Type": "management", "AccessorID": old.accessor_id, "Global": true}), "cannot toggle global"),
+        (json!({"Type": "management", "AccessorID": existing.accessor_id, "Global": true}), "cannot toggle global"),
         (
-            json!({"Type": "client", "Policies": ["p"], "AccessorID": unknown_accessor, "SecretID": old.secret_id}),
+            json!({"Type": "client", "Policies": ["p"], "AccessorID": unknown_accessor, "SecretID": existing.secret_id}),
             "must differ",
         ),
     ] {
         let rejection = acl::put_token(server, from_json(token)).await.unwrap_err().message;
-        assert!(rejection.contains(reason) && !rejection.contains(&*old.secret_id), "{rejection}");
+        assert!(rejection.contains(reason) && !rejection.contains(&*existing.secret_id), "{rejection}");
     }
     for (policy, reason) in [
         (json!({"Name": "a b", "Rules": "node { policy = \"read\" }"}), "invalid name"),

@@ -17,7 +17,7 @@ async fn deploy(host: &TestHost, name: &str, version: u64) -> DeploymentId {
     let request = JobRegisterRequest { job: Some(spec), submission, ..JobRegisterRequest::default() };
     jobs::register(&host.server, &Caller::anonymous(), request).await.unwrap();
     host.wait_until("the deployment is created", |state| {
-        state.deployments().find(|found| found.job_version == version).map(|found| found.id)
+        state.deployments().find(|deployment| deployment.job_version == version).map(|deployment| deployment.id)
     })
     .await
 }
@@ -32,8 +32,8 @@ async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
     deploy(&host, "bad", 1).await;
     let wait_for_failure = |version| {
         host.wait_until("the deployment fails", move |state| {
-            let found = state.deployments().find(|found| found.job_version == version)?;
-            (found.status == DeploymentStatus::Failed).then(|| found.status_description.clone())
+            let deployment = state.deployments().find(|deployment| deployment.job_version == version)?;
+            (deployment.status == DeploymentStatus::Failed).then(|| deployment.status_description.clone())
         })
     };
     assert_eq!(wait_for_failure(1).await, "Failed due to unhealthy allocations - rolling back to job version 0");

@@ -89,7 +89,7 @@ async fn a_snapshot_and_its_keys_restore_a_variable_on_new_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_on_a_follower_is_reached_and_the_next_leader_finishes_its_release() {
+async fn next_leader_finishes_a_claim_release_on_a_node_connected_to_a_follower() {
     let hosts = start_cluster().await;
     let node = FakeStorageNode::start(&hosts[1], 1, ControllerAttach::Supported).await;
     let id = register_and_claim(&hosts[0], &node).await;

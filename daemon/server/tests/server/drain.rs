@@ -20,7 +20,7 @@ async fn drain(host: &TestHost, id: NodeId, seconds: i64) {
     assert_eq!(response.node_modify_index, index);
 }
 
-async fn cancel(host: &TestHost, id: NodeId, mark_eligible: bool) {
+async fn cancel_drain(host: &TestHost, id: NodeId, mark_eligible: bool) {
     let request = NodeUpdateDrainRequest { mark_eligible, ..NodeUpdateDrainRequest::default() };
     nodes::drain(&host.server, &Caller::anonymous(), id, request).await.unwrap();
 }
@@ -55,7 +55,8 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
         (running_count(state, "web") == 5 && running_count(state, "agent") == 1).then_some(())
     })
     .await;
-    let old: Vec<AllocationId> = live_allocations(&host.server.state(), "web").iter().map(|found| found.id).collect();
+    let old: Vec<AllocationId> =
+        live_allocations(&host.server.state(), "web").iter().map(|allocation| allocation.id).collect();
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
     drain(&host, first.id, HOUR).await;
     let node = wait_until_drained(&host, first.id).await;
@@ -65,23 +66,27 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     assert_eq!((last_drain.status.as_str(), last_drain.meta["message"].as_str()), ("complete", "new kernel"));
     host.wait_until("all allocations run on the other node", |state| {
         let live = live_allocations(state, "web");
-        let all_moved = live.len() == 5 && live.iter().all(|found| found.node_id == second.id);
+        let all_moved = live.len() == 5 && live.iter().all(|allocation| allocation.node_id == second.id);
         (all_moved && running_count(state, "web") == 5).then_some(())
     })
     .await;
     let state = host.server.state();
     for id in old {
-        let found = state.allocation(id).unwrap();
-        assert_eq!((found.desired_status, found.client_status), (DesiredStatus::Stop, ClientStatus::Complete));
-        assert_eq!(found.desired_transition.migrate, Some(true));
+        let allocation = state.allocation(id).unwrap();
+        assert_eq!(
+            (allocation.desired_status, allocation.client_status),
+            (DesiredStatus::Stop, ClientStatus::Complete)
+        );
+        assert_eq!(allocation.desired_transition.migrate, Some(true));
     }
-    let replaced = state.allocations_by_job("default", "web").filter(|found| found.previous_allocation.is_some());
+    let replaced =
+        state.allocations_by_job("default", "web").filter(|allocation| allocation.previous_allocation.is_some());
     assert_eq!(replaced.count(), 5, "each new allocation replaces an old one");
     assert!(state.evaluations().any(|evaluation| evaluation.triggered_by == Trigger::NodeDrain));
     // The system job stops last, and returns when the node is eligible again.
     host.wait_until("the system job has stopped on the drained node", |state| {
         let mut allocations = state.allocations_by_node(first.id);
-        allocations.all(|found| found.client_status.is_terminal()).then_some(())
+        allocations.all(|allocation| allocation.client_status.is_terminal()).then_some(())
     })
     .await;
     nodes::set_eligibility(&host.server, &Caller::anonymous(), first.id, "eligible").await.unwrap();
@@ -110,14 +115,15 @@ async fn without_another_node_allocations_stop_at_the_deadline_and_the_job_is_bl
     assert_eq!(event.details.get("deadline_reached").map(String::as_str), Some("true"));
     for id in ["web", "sums"] {
         host.wait_until("the job has no live allocations and is blocked", |state| {
-            let blocked =
-                state.evaluations().find(|found| found.job_id == id && found.status == EvaluationStatus::Blocked)?;
+            let blocked = state
+                .evaluations()
+                .find(|evaluation| evaluation.job_id == id && evaluation.status == EvaluationStatus::Blocked)?;
             let metric = blocked.failed_tg_allocs.get("g")?;
             (live_allocations(state, id).is_empty() && metric.nodes_evaluated == 0).then_some(())
         })
         .await;
     }
-    cancel(&host, only_node.id, true).await;
+    cancel_drain(&host, only_node.id, true).await;
     host.wait_until("all allocations run again", |state| {
         (running_count(state, "web") == 2 && running_count(state, "sums") == 1).then_some(())
     })
@@ -150,14 +156,14 @@ async fn a_drain_can_be_changed_and_cancelled() {
     assert!(changed.force_deadline > original.force_deadline);
     let rejection = nodes::set_eligibility(&host.server, &Caller::anonymous(), only_node.id, "eligible").await;
     assert!(rejection.is_err(), "a draining node cannot be made eligible");
-    cancel(&host, only_node.id, false).await;
+    cancel_drain(&host, only_node.id, false).await;
     let state = host.server.state();
     let node = state.node(only_node.id).unwrap();
     assert_eq!((node.drain, node.scheduling_eligibility), (false, Eligibility::Ineligible));
     let last_drain = node.last_drain.as_ref().unwrap();
     assert_eq!((last_drain.status.as_str(), last_drain.meta.len()), ("canceled", 1));
     assert_eq!(drain_events(node), ["Node drain strategy set", "Node drain strategy updated", "Node drain disabled"]);
-    cancel(&host, only_node.id, true).await;
+    cancel_drain(&host, only_node.id, true).await;
     let state = host.server.state();
     let node = state.node(only_node.id).unwrap();
     assert_eq!((node.scheduling_eligibility, drain_events(node).len()), (Eligibility::Eligible, 3));

@@ -43,8 +43,8 @@ async fn garbage_collection_removes_stopped_jobs_with_their_objects_and_keeps_ot
 async fn sysbatch_results_survive_garbage_collection() {
     let host = TestHost::start(|_| ()).await;
     let caller = Caller::anonymous();
-    let _completed = FakeNode::start(&host, 1, Behaviour::Complete).await;
-    let _running = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let _completing_node = FakeNode::start(&host, 1, Behaviour::Complete).await;
+    let _running_node = FakeNode::start(&host, 2, Behaviour::Run).await;
     let registered = host.register_job(job("wipe", |job| job["Type"] = "sysbatch".into())).await;
     let find_with_status = |state: &nomadd_state::State, client_status| {
         state

@@ -64,9 +64,9 @@ impl TestHost {
         configure_raft: impl FnOnce(&mut nomadd_raft::Config),
         configure: impl FnOnce(&mut Config),
     ) -> Self {
-        let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
+        let raft_server = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
         let mut config =
-            nomadd_raft::Config::new(directory.path().join("raft"), name, Durability::NoSync, runtime.clone());
+            nomadd_raft::Config::new(directory.path().join("raft"), raft_server, Durability::NoSync, runtime.clone());
         let faults = Arc::new(Faults::default());
         config.disk = Arc::new(FaultyDisk::new(Arc::clone(&config.disk), Arc::clone(&faults)));
         configure_raft(&mut config);

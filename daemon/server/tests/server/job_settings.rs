@@ -20,9 +20,9 @@ async fn job_max_count_bounds_registration_and_scaling() {
     let (server, caller) = (&host.server, &Caller::anonymous());
     jobs::register(server, caller, request(55_000)).await.unwrap();
     jobs::scale(server, caller, "default", "web", scale_to(60_000)).await.unwrap();
-    let registering = jobs::register(server, caller, request(60_001)).await.unwrap_err();
-    let scaling = jobs::scale(server, caller, "default", "web", scale_to(60_001)).await.unwrap_err();
-    for error in [registering, scaling] {
+    let register_error = jobs::register(server, caller, request(60_001)).await.unwrap_err();
+    let scale_error = jobs::scale(server, caller, "default", "web", scale_to(60_001)).await.unwrap_err();
+    for error in [register_error, scale_error] {
         assert!(error.message.contains("job_max_count: 60001 > 60000"), "{error}");
     }
 }

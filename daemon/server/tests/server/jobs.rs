@@ -55,14 +55,14 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
     const COUNT: usize = 700;
     let host = TestHost::start(|_| ()).await;
     let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    let mut large = node(1);
-    large.node_resources.cpu.cpu_shares = 1_000_000;
-    large.node_resources.memory.memory_mb = 1_000_000;
-    large.node_resources.disk.disk_mb = 1_000_000;
+    let mut large_node = node(1);
+    large_node.node_resources.cpu.cpu_shares = 1_000_000;
+    large_node.node_resources.memory.memory_mb = 1_000_000;
+    large_node.node_resources.disk.disk_mb = 1_000_000;
     let address = NodeNetworkAddress { address: "10.0.0.1".into(), alias: "default".into(), ..Default::default() };
-    large.node_resources.node_networks =
+    large_node.node_resources.node_networks =
         vec![NodeNetworkResource { addresses: vec![address], ..NodeNetworkResource::default() }];
-    fake_node.register(large).await;
+    fake_node.register(large_node).await;
     // A port keeps allocations from sharing their resources. With a hundred long names, each stored twice, that is 50
     // KB each.
     let wide = job("wide", |job| {
@@ -96,8 +96,8 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     let id = jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap().1.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;
-    let done_request = EvaluationAckRequest { id, token: delivery.token };
-    let _: Acknowledged = call(&leader, Method::EvaluationNack, &done_request).await.unwrap();
+    let nack_request = EvaluationAckRequest { id, token: delivery.token };
+    let _: Acknowledged = call(&leader, Method::EvaluationNack, &nack_request).await.unwrap();
     let failed = host
         .wait_until("the status is failed", |state| {
             state.evaluation(id).filter(|found| found.status == EvaluationStatus::Failed).cloned()
@@ -177,17 +177,17 @@ async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
     let host = TestHost::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     // The node has capacity for one allocation.
-    let large = |id: &str, priority: i64| {
+    let large_job = |id: &str, priority: i64| {
         job(id, |job| {
             job["Priority"] = priority.into();
             job["TaskGroups"][0]["Tasks"][0]["Resources"]["MemoryMB"] = 6000.into();
         })
     };
-    host.register_job(large("low", 20)).await;
+    host.register_job(large_job("low", 20)).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "low") == 1).then_some(())).await;
-    let blocked = host.register_job(large("high", 80)).await.eval_id;
+    let eval_id = host.register_job(large_job("high", 80)).await.eval_id;
     host.wait_until("the high-priority job is blocked", |state| {
-        state.evaluation(blocked)?.blocked_eval.is_some().then_some(())
+        state.evaluation(eval_id)?.blocked_eval.is_some().then_some(())
     })
     .await;
     let mut config = host.server.state().scheduler_configuration().clone();
@@ -311,7 +311,7 @@ async fn a_rolling_update_proceeds_as_allocations_become_healthy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revert_passes_admission_again() {
+async fn a_revert_is_subject_to_admission_checks() {
     let host = TestHost::start(|_| ()).await;
     for count in [1, 2] {
         host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = count.into())).await;
@@ -393,16 +393,17 @@ async fn scaling_enforces_its_bounds_and_records_events() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scaling_policy_id_is_unique_and_stable_across_updates() {
     let host = TestHost::start(|_| ()).await;
-    let id = |job: &str| host.server.state().job("default", job).unwrap().task_groups[0].scaling.as_ref().unwrap().id;
-    let scaled = |max: i64| job("web", |job| job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Max": max }));
-    host.register_job(scaled(4)).await;
-    let first = id("web");
+    let policy_id =
+        |job: &str| host.server.state().job("default", job).unwrap().task_groups[0].scaling.as_ref().unwrap().id;
+    let job_with_max = |max: i64| job("web", |job| job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Max": max }));
+    host.register_job(job_with_max(4)).await;
+    let first = policy_id("web");
     assert!(first.is_some());
-    host.register_job(scaled(5)).await;
-    assert_eq!(id("web"), first);
+    host.register_job(job_with_max(5)).await;
+    assert_eq!(policy_id("web"), first);
     let stored_job = spec::Job::from(&**host.server.state().job("default", "web").unwrap());
     host.register_job(spec::Job { id: Some("copy".into()), ..stored_job }).await;
-    assert!(id("copy").is_some() && id("copy") != first);
+    assert!(policy_id("copy").is_some() && policy_id("copy") != first);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,14 +32,14 @@ async fn private_keys_are_not_stored_in_plaintext() {
         assert_eq!(secret.len(), 32);
         assert!(!contains_bytes(host.directory(), secret), "a private key is stored on disk in plaintext");
     }
-    let public = {
+    let public_key = {
         use base64::Engine as _;
         let jwks = keyring::jwks(&host.server);
         let x = jwks["keys"][0]["x"].as_str().unwrap().to_owned();
         assert_eq!(jwks["keys"][0]["alg"], "EdDSA");
         base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(x).unwrap()
     };
-    assert!(contains_bytes(host.directory(), &public), "the same search finds the public key");
+    assert!(contains_bytes(host.directory(), &public_key), "the same search finds the public key");
     assert!(keyring::list(&host.server).iter().all(|report| report.decrypt_error.is_none()));
 }
 
@@ -56,8 +56,8 @@ async fn a_server_without_its_keystore_reports_lost_keys_and_generates_a_new_one
         let is_old = report.meta.key_id == old;
         assert_eq!(report.decrypt_error.is_some(), is_old);
         assert_eq!(report.meta.state == "active", !is_old);
-        if let Some(lost) = report.decrypt_error {
-            assert!(lost.starts_with("it was encrypted with a different keystore"), "{lost}");
+        if let Some(decrypt_error) = report.decrypt_error {
+            assert!(decrypt_error.starts_with("it was encrypted with a different keystore"), "{decrypt_error}");
         }
     }
 }

@@ -85,7 +85,7 @@ async fn assert_batch_work_is_not_repeated(status: NodeStatus) {
         status,
         "the node has not reported its batch allocation yet"
     );
-    let reported = async {
+    let report_completion = async {
         only_node.report(vec![allocation_update(id, ClientStatus::Complete, None)]).await;
         host.wait_until("the node is ready and the job is dead", |state| {
             let is_finished = state.job("default", "backup")?.status == JobStatus::Dead;
@@ -95,7 +95,7 @@ async fn assert_batch_work_is_not_repeated(status: NodeStatus) {
     };
     tokio::select! {
         () = only_node.send_heartbeats() => (),
-        () = reported => (),
+        () = report_completion => (),
     }
     assert_eq!(host.server.state().allocations_by_job("default", "backup").count(), 1);
 }
@@ -356,9 +356,9 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
         })
         .await;
         let updates = jobs.iter().zip(originals).map(|((_, _, hours, _), original)| {
-            let mut reported = allocation_update(original, ClientStatus::Running, Some(true));
-            reported.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
-            reported
+            let mut update = allocation_update(original, ClientStatus::Running, Some(true));
+            update.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
+            update
         });
         first.report(updates.collect()).await;
         host.wait_until("one allocation of each job remains", |state| all_jobs_have(state, 1)).await;
@@ -454,11 +454,11 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
             assert!(response.index <= state.index() && state.node(id).unwrap().events.iter().any(is_reported_event));
         })
     };
-    let reported: Vec<_> = (0..100)
+    let tasks: Vec<_> = (0..100)
         .map(|number| (&nodes[number % 20], number))
         .map(|(node, number)| report(node.id, node.secret, number))
         .collect();
-    for task in reported {
+    for task in tasks {
         task.await.unwrap();
     }
     let entries = host.server.state().index() - before;
@@ -475,8 +475,8 @@ async fn allocation_updates_are_batched_after_a_large_report() {
         let updates = vec![allocation_update(AllocationId([9; 16]), ClientStatus::Running, None); count];
         let request = NodeAllocationUpdateRequest { node_id: node.id, secret: node.secret, updates, sequence: 0 };
         let method = Method::NodeUpdateAllocations;
-        let reported: NodeAllocationUpdateResponse = call(&*host.connection, method, &request).await.unwrap();
-        reported.index
+        let response: NodeAllocationUpdateResponse = call(&*host.connection, method, &request).await.unwrap();
+        response.index
     };
     let (first_index, second_index) = tokio::join!(report(0, 1), report(10, 1));
     assert_ne!(first_index, second_index);

@@ -45,9 +45,9 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
     let placed = next_message(&mut updates).await;
     assert!(!placed.full && placed.changed.len() == 3 && placed.cluster_created_at.0 > 0);
     assert!(placed.changed.iter().all(|assigned| assigned.job.is_none() && assigned.allocation.metrics.is_none()));
-    let sent: Vec<Job> = placed.jobs.iter().map(|job| decode(&job.0).unwrap()).collect();
-    assert_eq!(sent.iter().map(|job| (&*job.id, job.version)).collect::<Vec<_>>(), [("web", 0)]);
-    assert_eq!(sent[0].create_index, placed.changed[0].allocation.job_create_index);
+    let sent_jobs: Vec<Job> = placed.jobs.iter().map(|job| decode(&job.0).unwrap()).collect();
+    assert_eq!(sent_jobs.iter().map(|job| (&*job.id, job.version)).collect::<Vec<_>>(), [("web", 0)]);
+    assert_eq!(sent_jobs[0].create_index, placed.changed[0].allocation.job_create_index);
 
     host.wait_until("all allocations run", |state| (running_count(state, "web") == 3).then_some(())).await;
     jobs::deregister(&host.server, &caller, "default", "web", StopOptions::default()).await.unwrap();
@@ -158,8 +158,8 @@ async fn jobs_too_large_for_one_message_are_split_across_messages() {
     let mut updates = subscribe(&host, &node).await;
     let (first, second) = (next_message(&mut updates).await, next_message(&mut updates).await);
     for (message, id) in [(&first, "older"), (&second, "newer")] {
-        let sent: Vec<Job> = message.jobs.iter().map(|job| decode(&job.0).unwrap()).collect();
-        assert_eq!(sent.iter().map(|job| &*job.id).collect::<Vec<_>>(), [id]);
+        let sent_jobs: Vec<Job> = message.jobs.iter().map(|job| decode(&job.0).unwrap()).collect();
+        assert_eq!(sent_jobs.iter().map(|job| &*job.id).collect::<Vec<_>>(), [id]);
     }
     assert!(first.full && second.full, "each message lists all allocations");
     assert_eq!(
@@ -204,14 +204,14 @@ async fn an_allocation_without_deployment_health_is_resent() {
     assert_eq!((in_sync.changed.len(), in_sync.unchanged.len()), (0, 1));
 
     // This node reports no health.
-    let non_reporting = Node { datacenter: "dc2".into(), ..node(2) };
-    let (node_id, secret) = (non_reporting.id, fake_node.secret);
-    fake_node.register(non_reporting).await;
+    let non_reporting_node = Node { datacenter: "dc2".into(), ..node(2) };
+    let (node_id, secret) = (non_reporting_node.id, fake_node.secret);
+    fake_node.register(non_reporting_node).await;
     host.register_job(job("open", |job| job["Datacenters"] = serde_json::json!(["dc2"]))).await;
-    let placed = |state: &nomadd_state::State| {
+    let find_placed = |state: &nomadd_state::State| {
         state.allocations_by_node(node_id).next().map(|found| KnownAllocation::new(found, found.client_status))
     };
-    let known = vec![host.wait_until("the allocation is placed", placed).await];
+    let known = vec![host.wait_until("the allocation is placed", find_placed).await];
     let id = known[0].id;
     let request = NodeAllocationsRequest {
         node_id,

@@ -35,7 +35,7 @@ pub struct FakeStorageNode {
     connection: Arc<dyn Connection>,
     operations: Arc<Mutex<Vec<String>>>,
     /// The operation that fails, and whether its error is retryable.
-    failing: Arc<Mutex<Option<(&'static str, bool)>>>,
+    failure: Arc<Mutex<Option<(&'static str, bool)>>>,
 }
 
 /// A volume in the format of Nomad 1.0 and older, with its modes at the top level.
@@ -76,7 +76,7 @@ impl FakeStorageNode {
         host.wait_until("the node is registered", |state| state.node(id).map(drop)).await;
         let request = encode(&NodeControlRequest { node_id: id, secret }).unwrap();
         let control_stream = connection.subscribe(Method::NodeControl, request).await.unwrap();
-        let storage_node = Self { id, secret, connection, operations: Arc::default(), failing: Arc::default() };
+        let storage_node = Self { id, secret, connection, operations: Arc::default(), failure: Arc::default() };
         host.server
             .runtime()
             .tasks
@@ -113,9 +113,9 @@ impl FakeStorageNode {
                 VolumeOperation::HostDelete { volume } => format!("host-delete {}", volume.name),
                 other => format!("{other:?}"),
             };
-            let failing = self.failing.lock().unwrap().filter(|(name, _)| line.starts_with(name));
+            let failure = self.failure.lock().unwrap().filter(|(name, _)| line.starts_with(name));
             let error =
-                failing.map(|(name, retryable)| VolumeError { message: format!("{name} is broken"), retryable });
+                failure.map(|(name, retryable)| VolumeError { message: format!("{name} is broken"), retryable });
             if error.is_none() {
                 self.operations.lock().unwrap().push(line);
             }
@@ -135,8 +135,8 @@ impl FakeStorageNode {
         std::mem::take(&mut self.operations.lock().unwrap())
     }
 
-    pub fn set_failure(&self, failing: Option<(&'static str, bool)>) {
-        *self.failing.lock().unwrap() = failing;
+    pub fn set_failure(&self, failure: Option<(&'static str, bool)>) {
+        *self.failure.lock().unwrap() = failure;
     }
 
     /// Places the only allocation of a new job here, without a scheduler.

@@ -62,19 +62,22 @@ async fn a_check_and_set_conflict_returns_the_current_variable() {
 async fn invalid_variables_are_rejected_without_leaking_values() {
     let host = TestHost::start(|_| ()).await;
     put(&host, "largest", &"s".repeat(MAX_VARIABLE_BYTES - 3)).await;
-    for (invalid, text) in [
+    for (invalid, expected_message) in [
         (variable("big", &"s".repeat(MAX_VARIABLE_BYTES)), "variables are limited to 64KiB"),
         (variable("a.b", "sssss"), "invalid path \"a.b\""),
         (Variable { items: Redacted::default(), ..variable("a", "") }, "empty variables are invalid"),
         (Variable { namespace: "nope".into(), ..variable("a", "sssss") }, "namespace \"nope\" does not exist"),
     ] {
         let error = variables::put(&host.server, &Caller::anonymous(), invalid, None).await.unwrap_err();
-        assert!(error.status == 400 && error.message.starts_with(text) && !error.message.contains("sssss"), "{error}");
+        assert!(
+            error.status == 400 && error.message.starts_with(expected_message) && !error.message.contains("sssss"),
+            "{error}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_excludes_others_until_twice_its_ttl_and_its_delay_after_the_last_renewal() {
+async fn a_lock_is_held_for_twice_its_ttl_plus_its_delay_after_the_last_renewal() {
     let host = TestHost::simulated().await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     put(&host, "leader", "a").await;

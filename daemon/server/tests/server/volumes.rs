@@ -119,17 +119,17 @@ async fn a_controller_fences_a_down_node_after_the_grace_period() {
 async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it() {
     let host = TestHost::start(without_scheduler).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
-    let sized = |requested_capacity_min| {
+    let volumes_with_capacity = |requested_capacity_min| {
         vec![CSIVolume { external_id: String::new(), requested_capacity_min, ..csi_volume("v") }]
     };
     assert_eq!(
-        csi::create(server, caller, sized(10)).await.unwrap_err().message,
+        csi::create(server, caller, volumes_with_capacity(10)).await.unwrap_err().message,
         "no CSI plugin named: disks could be found"
     );
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Supported).await;
     assert_eq!(csi::create(server, caller, vec![csi_volume("../v")]).await.unwrap_err().status, 400);
     for (min, capacity) in [(10, 10), (20, 20), (5, 20)] {
-        let created = csi::create(server, caller, sized(min)).await.unwrap().1.remove(0);
+        let created = csi::create(server, caller, volumes_with_capacity(min)).await.unwrap().1.remove(0);
         assert_eq!((created.external_id.as_str(), created.capacity, created.secrets.len()), ("made-v", capacity, 0));
     }
     node.set_failure(Some(("delete", false)));
@@ -149,7 +149,7 @@ async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn create_blocks_create_missing_volumes_once() {
+async fn a_create_block_provisions_a_missing_volume_once() {
     let host = TestHost::start(without_scheduler).await;
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Unsupported).await;
     let create =
@@ -176,24 +176,24 @@ async fn a_host_volume_name_is_unique_per_node_and_deletion_on_a_down_node_needs
     let host = TestHost::start(without_scheduler).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Unsupported).await;
-    let named = |name: &str| HostVolume { name: name.into(), ..HostVolume::default() };
+    let volume_named = |name: &str| HostVolume { name: name.into(), ..HostVolume::default() };
     node.set_failure(Some(("host-create", false)));
-    assert!(host_volumes::create(server, caller, named("a")).await.is_err());
+    assert!(host_volumes::create(server, caller, volume_named("a")).await.is_err());
     assert_eq!(server.state().host_volumes().count(), 0);
     node.set_failure(Some(("host-create", true)));
-    assert!(host_volumes::create(server, caller, named("a")).await.is_err());
+    assert!(host_volumes::create(server, caller, volume_named("a")).await.is_err());
     let pending = server.state().host_volumes().next().unwrap().volume.id.clone();
     node.set_failure(None);
-    let (_, a) = host_volumes::create(server, caller, named("a")).await.unwrap();
+    let (_, a) = host_volumes::create(server, caller, volume_named("a")).await.unwrap();
     assert_eq!((&a.id, &a.node_id), (&pending, &node.id.to_string()));
     assert!(
-        host_volumes::create(server, caller, named("a"))
+        host_volumes::create(server, caller, volume_named("a"))
             .await
             .unwrap_err()
             .message
             .contains("1 nodes had existing volume")
     );
-    let (_, b) = host_volumes::create(server, caller, named("b")).await.unwrap();
+    let (_, b) = host_volumes::create(server, caller, volume_named("b")).await.unwrap();
     host_volumes::delete(server, caller, "default", &a.id, Force::RequireNode).await.unwrap();
     node.report_down().await;
     assert!(

@@ -12,7 +12,7 @@ fn healthy_host() -> Facts {
         has_seccomp: true,
         has_bridge: true,
         cgroups: Cgroups { version: 2, controllers: ["cpu", "memory", "pids", "io"].map(str::to_owned).into() },
-        init: "systemd".to_owned(),
+        init_process: "systemd".to_owned(),
         system_bus: Some(Ok(())),
         iptables: Some(Ok("iptables v1.8.9 (nf_tables)".to_owned())),
         clock_synchronized: Some(true),
@@ -164,12 +164,14 @@ fn incomplete_checks_are_unknown_and_not_problems() {
 
 #[test]
 fn the_secrets_check_needs_a_valid_configuration() {
-    let reported = |configuration| {
+    let is_reported = |configuration| {
         let findings = run_checks(&Facts { configuration, ..healthy_host() });
         findings.iter().any(|finding| finding.check == "secrets")
     };
-    assert!(reported(Configuration::None));
-    assert!(!reported(Configuration::Invalid("x".to_owned())) && !reported(Configuration::Unreadable("x".to_owned())));
+    assert!(is_reported(Configuration::None));
+    assert!(
+        !is_reported(Configuration::Invalid("x".to_owned())) && !is_reported(Configuration::Unreadable("x".to_owned()))
+    );
 }
 
 #[test]

@@ -19,11 +19,11 @@ impl Applier<'_> {
         self.reserve(command.updates.len());
         let mut count = 0;
         let mut nodes = BTreeSet::new();
-        let mut batches = BTreeSet::new();
+        let mut accepted_batches = BTreeSet::new();
         let mut description = Text::default();
         for mut update in command.updates {
             let Some(old) = self.state.allocations.get(&update.id).cloned() else { continue };
-            if update.sequence != 0 && !batches.contains(&(old.node_id, update.sequence)) {
+            if update.sequence != 0 && !accepted_batches.contains(&(old.node_id, update.sequence)) {
                 if update.sequence <= self.state.last_update_sequence(old.node_id) {
                     continue;
                 }
@@ -31,7 +31,7 @@ impl Applier<'_> {
                 if self.state.nodes.contains_key(&old.node_id) {
                     self.state.update_sequences.insert(old.node_id, update.sequence);
                 }
-                batches.insert((old.node_id, update.sequence));
+                accepted_batches.insert((old.node_id, update.sequence));
             }
             nodes.insert(old.node_id);
             // Thousands of consecutive updates have the same description, so they share one string.
@@ -124,7 +124,7 @@ impl Applier<'_> {
             return;
         }
         let delta = |value: bool| i64::from(after == Some(value)) - i64::from(before == Some(value));
-        let (healthy, unhealthy) = (delta(true), delta(false));
+        let (healthy_delta, unhealthy_delta) = (delta(true), delta(false));
         let canary = new.deployment_status.as_ref().is_some_and(|status| status.canary);
         let health_time = new.deployment_status.as_ref().map(|status| status.timestamp).unwrap_or_default();
         let now = self.now;
@@ -137,15 +137,15 @@ impl Applier<'_> {
                     group.placed_canaries.push(new.id);
                 }
             }
-            group.healthy_allocs = (group.healthy_allocs + healthy).max(0);
-            group.unhealthy_allocs = (group.unhealthy_allocs + unhealthy).max(0);
+            group.healthy_allocs = (group.healthy_allocs + healthy_delta).max(0);
+            group.unhealthy_allocs = (group.unhealthy_allocs + unhealthy_delta).max(0);
             if group.progress_deadline.as_nanos() == 0 {
                 return;
             }
             if is_new_member && group.require_progress_by.unix_nanos() == 0 {
                 group.require_progress_by = now.plus(group.progress_deadline);
             }
-            if healthy > 0 {
+            if healthy_delta > 0 {
                 let deadline = health_time.plus(group.progress_deadline);
                 group.require_progress_by = group.require_progress_by.max(deadline);
             }

@@ -211,11 +211,11 @@ impl Applier<'_> {
                             == (&job.id, &pending.group, index)
                 };
                 let conflicts_with = |other: &VolumeRequest| host_requests_conflict(request, other);
-                let in_plan = planned
+                let conflicts_in_plan = planned
                     .iter()
                     .any(|(used_by, used_name, other)| *used_by != id && *used_name == name && conflicts_with(other));
                 let mut uses = self.state.host_volume_requests(node, &job.namespace, &name);
-                if in_plan || uses.any(|(user, other)| conflicts_with(other) && !is_replaced(user)) {
+                if conflicts_in_plan || uses.any(|(user, other)| conflicts_with(other) && !is_replaced(user)) {
                     return false;
                 }
                 drop(uses);

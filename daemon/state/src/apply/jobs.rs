@@ -126,14 +126,14 @@ impl Applier<'_> {
         }
         let entry_for = |parent: &str| (JobKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
         if !old_parent.is_empty() {
-            let pair = entry_for(old_parent);
-            self.state.children.remove(&pair);
-            self.update_child_counts(&pair.0, Some(status), None);
+            let index_entry = entry_for(old_parent);
+            self.state.children.remove(&index_entry);
+            self.update_child_counts(&index_entry.0, Some(status), None);
         }
         if !new_parent.is_empty() {
-            let pair = entry_for(new_parent);
-            self.update_child_counts(&pair.0, None, Some(status));
-            self.state.children.insert(pair);
+            let index_entry = entry_for(new_parent);
+            self.update_child_counts(&index_entry.0, None, Some(status));
+            self.state.children.insert(index_entry);
         }
     }
 

@@ -133,7 +133,7 @@ impl Applier<'_> {
         let NodeStatusSet { id, status, description, event, evaluations } = command;
         let (index, seconds) = (self.index, self.now.unix_nanos() / 1_000_000_000);
         let before = self.state.node(id).cloned();
-        let changed = self.update_node(id, EventKind::NodeEvent, event, |node| {
+        let exists = self.update_node(id, EventKind::NodeEvent, event, |node| {
             if node.status != status {
                 node.status_updated_at = seconds;
             }
@@ -144,7 +144,7 @@ impl Applier<'_> {
             }
         });
         self.update_catalog_node(id, before.as_deref());
-        self.finish_node_update(id, changed, evaluations)
+        self.finish_node_update(id, exists, evaluations)
     }
 
     pub(crate) fn node_eligibility(&mut self, command: NodeEligibilitySet) -> Response {
@@ -154,10 +154,10 @@ impl Applier<'_> {
             let reason = "can not set node's scheduling eligibility to eligible while it is draining";
             return Response::Refused(Refused::InvalidState(reason.into()));
         }
-        let changed = self.update_node(id, EventKind::NodeEligibility, event, |node| {
+        let exists = self.update_node(id, EventKind::NodeEligibility, event, |node| {
             node.scheduling_eligibility = eligibility;
         });
-        self.finish_node_update(id, changed, evaluations)
+        self.finish_node_update(id, exists, evaluations)
     }
 
     pub(crate) fn node_drain(&mut self, command: NodeDrainSet) -> Response {
@@ -167,7 +167,7 @@ impl Applier<'_> {
         {
             return Response::Refused(Refused::InvalidState("the node's drain strategy has changed".into()));
         }
-        let changed = self.update_node(id, EventKind::NodeDrain, event, |node| {
+        let exists = self.update_node(id, EventKind::NodeDrain, event, |node| {
             node.drain = strategy.is_some();
             if node.drain {
                 node.scheduling_eligibility = Eligibility::Ineligible;
@@ -179,7 +179,7 @@ impl Applier<'_> {
                 node.last_drain = last_drain;
             }
         });
-        self.finish_node_update(id, changed, evaluations)
+        self.finish_node_update(id, exists, evaluations)
     }
 
     pub(crate) fn node_events(&mut self, command: NodeEvents) -> Response {

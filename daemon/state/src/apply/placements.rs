@@ -45,10 +45,10 @@ impl Applier<'_> {
         self.reserve(placed.len());
         let node_names = self.add_node_usage(placed);
         let record_id = self.count_placements(key, job, placed);
-        let mut name = String::new();
+        let mut name_buffer = String::new();
         let mut allocations = Vec::with_capacity(placed.len());
         for (pending, node_name) in placed.iter().zip(node_names) {
-            let allocation = self.build_allocation(plan, job, pending, &mut name, node_name);
+            let allocation = self.build_allocation(plan, job, pending, &mut name_buffer, node_name);
             let (id, allocation) = (allocation.id, Arc::new(allocation));
             self.record_sticky_claims(&allocation);
             self.record_written(&allocation);
@@ -149,7 +149,7 @@ impl Applier<'_> {
         plan: &Plan,
         job: &Job,
         pending: &PendingPlacement<'_>,
-        name: &mut String,
+        name_buffer: &mut String,
         node_name: Text,
     ) -> Allocation {
         use std::fmt::Write as _;
@@ -163,9 +163,9 @@ impl Applier<'_> {
         let canary = placement.canary && placement.deployment_id.is_some() && !is_promoted();
         let mut preempted = placement.preempted.clone();
         preempted.shrink_to_fit();
-        name.clear();
+        name_buffer.clear();
         // Writing to a string does not fail.
-        let _ = write!(name, "{}.{}[{}]", job.id, group, placement.index);
+        let _ = write!(name_buffer, "{}.{}[{}]", job.id, group, placement.index);
         // Every field is listed, because `..Default::default()` would allocate strings and resources only to drop them.
         Allocation {
             alloc_modify_index: self.index,
@@ -190,7 +190,7 @@ impl Applier<'_> {
             metrics: placement.metrics.as_ref().or(batch.metrics.as_ref()).cloned(),
             modify_index: self.index,
             modify_time: nanos,
-            name: Text::from(name.as_str()),
+            name: Text::from(name_buffer.as_str()),
             namespace: job.namespace.clone(),
             network_status: None,
             next_allocation: AllocationId::NONE,
@@ -219,11 +219,11 @@ impl Applier<'_> {
         for ((id, group), DeploymentAdditions { count, canaries }) in by_group {
             self.emit_event(EventKind::PlanResult, Subject::Deployment(id));
             self.modify_deployment(id, |deployment| {
-                let Some(state) = deployment.task_groups.get_mut(group) else { return };
-                state.placed_allocs = state.placed_allocs.saturating_add(count);
-                state.placed_canaries.extend(canaries);
-                if state.progress_deadline.as_nanos() > 0 && state.require_progress_by.unix_nanos() == 0 {
-                    state.require_progress_by = now.plus(state.progress_deadline);
+                let Some(group_state) = deployment.task_groups.get_mut(group) else { return };
+                group_state.placed_allocs = group_state.placed_allocs.saturating_add(count);
+                group_state.placed_canaries.extend(canaries);
+                if group_state.progress_deadline.as_nanos() > 0 && group_state.require_progress_by.unix_nanos() == 0 {
+                    group_state.require_progress_by = now.plus(group_state.progress_deadline);
                 }
             });
         }

@@ -88,25 +88,25 @@ impl Applier<'_> {
             preemptions.clear();
         }
         let mut node_plans = self.split_by_node(&key, plan, job.as_deref(), &pending, &stops, &preemptions);
-        let mut rejected = BTreeSet::new();
+        let mut rejected_nodes = BTreeSet::new();
         for (node, node_plan) in &mut node_plans {
             if !self.node_plan_fits(job.as_deref(), *node, node_plan, &pending) {
                 node_plan.released.extend(self.stopping_with_same_name(&key, *node, node_plan, &pending));
-                rejected.insert(*node);
+                rejected_nodes.insert(*node);
             }
         }
         // Usually nothing is rejected, and this loop does not run.
-        while !rejected.is_empty() {
-            rejected = node_plans
+        while !rejected_nodes.is_empty() {
+            rejected_nodes = node_plans
                 .iter()
                 .filter(|(node, node_plan)| !self.node_plan_fits(job.as_deref(), **node, node_plan, &pending))
                 .map(|(node, _)| *node)
                 .collect();
-            if !self.cancel_stops_for_rejected(&pending, &rejected, &mut stops, &mut node_plans) {
+            if !self.cancel_stops_for_rejected(&pending, &rejected_nodes, &mut stops, &mut node_plans) {
                 break;
             }
         }
-        let reject_all = plan.all_at_once && !(rejected.is_empty() && result.rejected.is_empty());
+        let reject_all = plan.all_at_once && !(rejected_nodes.is_empty() && result.rejected.is_empty());
         if reject_all {
             result.rejected.extend(pending.iter().map(|entry| entry.placement.id));
         } else {
@@ -118,11 +118,11 @@ impl Applier<'_> {
                 &stops,
                 &preemptions,
                 &node_plans,
-                &rejected,
+                &rejected_nodes,
                 &mut result,
             );
         }
-        result.rejected_nodes = rejected.into_iter().collect();
+        result.rejected_nodes = rejected_nodes.into_iter().collect();
         if !result.rejected.is_empty() || !result.rejected_nodes.is_empty() {
             result.refresh_index = self.index;
         }
@@ -167,7 +167,8 @@ impl Applier<'_> {
         // duplicate IDs.
         pending.sort_by_key(|entry| entry.placement.id);
         let mut previous_id = AllocationId::NONE;
-        pending.retain(|entry| { let id = entry.placement.id;
+        pending.retain(|entry| {
+            let id = entry.placement.id;
             let is_duplicate = previous_id == id || self.state.allocations.contains_key(&id);
             previous_id = id;
             if is_duplicate {
@@ -195,7 +196,7 @@ impl Applier<'_> {
         let preemptions = plan
             .preemptions
             .iter()
-            .filter(|preemption| self.state.allocations.get(&preemption.id).is_some_and(|live| is_active(live)))
+            .filter(|preemption| self.state.allocations.get(&preemption.id).is_some_and(|found| is_active(found)))
             .map(|preemption| (preemption.id, preemption))
             .collect();
         (stops, preemptions)
@@ -211,7 +212,8 @@ impl Applier<'_> {
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
     ) -> BTreeMap<NodeId, NodePlan<'p>> {
         let mut node_plans: BTreeMap<NodeId, NodePlan<'p>> = BTreeMap::new();
-        for (position, entry) in pending.iter().enumerate() { node_plans.entry(entry.placement.node_id).or_default().placement_indexes.push(position);
+        for (position, entry) in pending.iter().enumerate() {
+            node_plans.entry(entry.placement.node_id).or_default().placement_indexes.push(position);
         }
         let stopping = stops.values().filter(|stop| stop.desired_status.is_terminal()).map(|stop| stop.id);
         for id in stopping.chain(preemptions.keys().copied()) {
@@ -268,12 +270,12 @@ impl Applier<'_> {
     fn cancel_stops_for_rejected(
         &self,
         pending: &[PendingPlacement<'_>],
-        rejected: &BTreeSet<NodeId>,
+        rejected_nodes: &BTreeSet<NodeId>,
         stops: &mut BTreeMap<AllocationId, &AllocationStop>,
         node_plans: &mut BTreeMap<NodeId, NodePlan<'_>>,
     ) -> bool {
         let mut resources_reclaimed = false;
-        for entry in pending.iter().filter(|entry| rejected.contains(&entry.placement.node_id)) {
+        for entry in pending.iter().filter(|entry| rejected_nodes.contains(&entry.placement.node_id)) {
             let previous = entry.placement.previous;
             // A lost allocation is lost whether or not it has a successor.
             if stops.get(&previous).is_none_or(|stop| stop.client_status.is_some()) {
@@ -311,11 +313,11 @@ impl Applier<'_> {
         if !node_plan.placement_indexes.is_empty() && !accepts_allocations(&record.node) {
             return false;
         }
-        if let ([only], true, true) =
+        if let ([only_position], true, true) =
             (node_plan.placement_indexes.as_slice(), node_plan.released.is_empty(), node_plan.in_place.is_empty())
         {
             return pending
-                .get(*only)
+                .get(*only_position)
                 .is_some_and(|entry| record.usage.check_fit(&record.capacity, &entry.footprint).is_ok());
         }
         let mut usage = record.usage.clone();
@@ -357,7 +359,7 @@ impl Applier<'_> {
         stops: &BTreeMap<AllocationId, &AllocationStop>,
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
         node_plans: &BTreeMap<NodeId, NodePlan<'_>>,
-        rejected: &BTreeSet<NodeId>,
+        rejected_nodes: &BTreeSet<NodeId>,
         result: &mut PlanResult,
     ) {
         let mut changed = false;
@@ -372,13 +374,13 @@ impl Applier<'_> {
             changed = true;
         }
         for (id, preemption) in preemptions {
-            if node_of(self, id).is_some_and(|node| !rejected.contains(&node)) {
+            if node_of(self, id).is_some_and(|node| !rejected_nodes.contains(&node)) {
                 self.preempt_allocation(preemption);
                 changed = true;
             }
         }
         for (node, node_plan) in node_plans {
-            if rejected.contains(node) {
+            if rejected_nodes.contains(node) {
                 continue;
             }
             // Clients start a successor only after its predecessors have stopped, so their resources can be assigned to
@@ -396,7 +398,7 @@ impl Applier<'_> {
         }
         if let Some(job) = job {
             let (dropped, placed): (Vec<_>, Vec<_>) =
-                pending.iter().partition(|entry| rejected.contains(&entry.placement.node_id));
+                pending.iter().partition(|entry| rejected_nodes.contains(&entry.placement.node_id));
             result.rejected.extend(dropped.iter().map(|entry| entry.placement.id));
             result.placed = placed.len() as u64;
             changed |= !placed.is_empty();

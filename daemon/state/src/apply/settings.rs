@@ -151,16 +151,16 @@ impl Applier<'_> {
         key.meta.create_index = self.state.root_keys.get(&id).map_or(self.index, |key| key.meta.create_index);
         key.meta.modify_index = self.index;
         if key.meta.state == "active" {
-            let others: Vec<_> = self
+            let other_active_ids: Vec<_> = self
                 .state
                 .root_keys
                 .iter()
-                .filter(|(other, key)| **other != id && key.meta.state == "active")
-                .map(|(other, _)| *other)
+                .filter(|(other_id, key)| **other_id != id && key.meta.state == "active")
+                .map(|(other_id, _)| *other_id)
                 .collect();
-            for other in others {
+            for other_id in other_active_ids {
                 let index = self.index;
-                if let Some(key) = self.state.root_keys.get_mut(&other) {
+                if let Some(key) = self.state.root_keys.get_mut(&other_id) {
                     let key = Arc::make_mut(key);
                     key.meta.state = "inactive".to_owned();
                     key.meta.modify_index = index;
@@ -206,7 +206,7 @@ impl Applier<'_> {
     }
 
     pub(crate) fn rehearsal(&mut self, command: Rehearsal) -> Response {
-        self.state.rehearsal = command.note;
+        self.state.rehearsal_note = command.note;
         self.ok()
     }
 }

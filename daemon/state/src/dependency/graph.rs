@@ -56,8 +56,8 @@ impl State {
         let is_waiting =
             |found: &&Arc<Evaluation>| found.status == EvaluationStatus::Blocked && !found.waiting_groups.is_empty();
         let record = self.job_record(namespace, id).filter(|record| record.blocked_evaluations > 0);
-        let may_wait = record.is_some().then(|| self.evaluations_by_job(namespace, id));
-        may_wait.into_iter().flatten().filter(is_waiting)
+        let candidates = record.is_some().then(|| self.evaluations_by_job(namespace, id));
+        candidates.into_iter().flatten().filter(is_waiting)
     }
 
     /// Rejects a job that would create a dependency cycle between jobs. Stopped jobs are ignored; they are checked when

@@ -235,8 +235,8 @@ impl<'a> FrameReader<'a> {
         }
         let start = buffer.len();
         // The buffer grows with the actual data, not with the declared length.
-        let read = (&mut *self.source).take(u64::from(length)).read_to_end(buffer)?;
-        if read < length as usize {
+        let bytes_read = (&mut *self.source).take(u64::from(length)).read_to_end(buffer)?;
+        if bytes_read < length as usize {
             return Err(SnapshotError::Truncated { frame });
         }
         let checksum = u32::from_le_bytes([header[6], header[7], header[8], header[9]]);

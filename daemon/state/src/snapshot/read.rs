@@ -114,7 +114,7 @@ impl StateBuilder {
         state.autopilot_configuration = header.autopilot.map(Arc::new);
         state.cluster = header.cluster.map(Arc::new);
         state.command_set = CommandSet::from_number(header.command_set);
-        state.rehearsal = header.rehearsal;
+        state.rehearsal_note = header.rehearsal_note;
         state.second_set_index = header.second_set_index;
         state.services.removed_index = header.service_removed_index;
         state.acl.bootstrap_index = header.acl_bootstrap_index;
@@ -288,9 +288,9 @@ impl StateBuilder {
         {
             allocation.task_group = group.name.clone();
         }
-        let tasks = allocation.allocated_resources.clone();
+        let allocated_resources = allocation.allocated_resources.clone();
         allocation.task_states.replace_keys(|name| {
-            tasks.tasks.get_key_value(name).map_or_else(|| name.clone(), |(shared, _)| shared.clone())
+            allocated_resources.tasks.get_key_value(name).map_or_else(|| name.clone(), |(shared, _)| shared.clone())
         });
         record.allocations += 1;
         record.live_allocations += u32::from(is_live(allocation));

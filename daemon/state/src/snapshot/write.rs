@@ -42,7 +42,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         cluster,
         command_set,
         second_set_index,
-        rehearsal,
+        rehearsal_note,
         // The instances are written in the order of `by_name`, so that the reader can share fields between adjacent
         // ones.
         services: ServiceTable { names: service_names, removed_index, by_allocation: _, by_name: _ },
@@ -84,7 +84,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         autopilot: autopilot_configuration.as_deref().cloned(),
         cluster: cluster.as_deref().cloned(),
         command_set: if *command_set == CommandSet::FIRST { 0 } else { command_set.number() },
-        rehearsal: rehearsal.clone(),
+        rehearsal_note: rehearsal_note.clone(),
         second_set_index: *second_set_index,
         service_removed_index: *removed_index,
         acl_bootstrap_index: *bootstrap_index,

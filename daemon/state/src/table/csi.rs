@@ -50,7 +50,9 @@ impl State {
     /// The CSI volumes that are claimed from a node.
     pub fn csi_volumes_on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
         let from_node = self.csi_volumes_by_node.range((node, JobKey::default())..);
-        from_node.take_while(move |(other, _)| *other == node).filter_map(|(_, key)| self.csi_volumes.get(key))
+        from_node
+            .take_while(move |(entry_node, _)| *entry_node == node)
+            .filter_map(|(_, key)| self.csi_volumes.get(key))
     }
     /// The healthy controllers of a plugin on ready nodes, by node ID.
     pub fn csi_controllers(&self, plugin: &str) -> impl Iterator<Item = (&Arc<Node>, &CSIInfo)> {

@@ -69,9 +69,9 @@ impl State {
     }
     /// The allocations that use a host volume and are not client-terminal.
     pub fn host_volume_users(&self, volume: &StoredHostVolume) -> impl Iterator<Item = &Arc<Allocation>> {
-        let mut last = None;
-        let uses = self.host_volume_requests(volume.node_id(), &volume.volume.namespace, &volume.volume.name);
-        uses.map(|(allocation, _)| allocation).filter(move |user| last.replace(user.id) != Some(user.id))
+        let mut last_id = None;
+        let requests = self.host_volume_requests(volume.node_id(), &volume.volume.namespace, &volume.volume.name);
+        requests.map(|(allocation, _)| allocation).filter(move |user| last_id.replace(user.id) != Some(user.id))
     }
     /// The requests for a host volume by the allocations on a node that are not client-terminal.
     pub fn host_volume_requests(
@@ -101,7 +101,7 @@ impl State {
     ) -> impl Iterator<Item = &Arc<TaskGroupHostVolumeClaim>> {
         let job = JobKey { namespace: namespace.into(), id: job.into() };
         let from_job = self.sticky_claims.range((job.clone(), Text::default(), Text::default())..);
-        from_job.take_while(move |((other, ..), _)| *other == job).map(|(_, claim)| claim)
+        from_job.take_while(move |((claim_job, ..), _)| *claim_job == job).map(|(_, claim)| claim)
     }
 
     pub(crate) fn insert_host_volume(&mut self, stored: StoredHostVolume) {

@@ -14,8 +14,8 @@ fn finds_a_token_by_its_current_secret_and_redacts_it_in_events() {
     let applied = cluster.expect_accepted(upsert("hunter2"));
     let found = cluster.state.acl_token_by_secret("hunter2").unwrap();
     assert_eq!((found.create_index, found.modify_index), (cluster.index - 1, cluster.index));
-    for other in ["hunter1", "hunter", "", "a"] {
-        assert!(cluster.state.acl_token_by_secret(other).is_none(), "{other}");
+    for wrong_secret in ["hunter1", "hunter", "", "a"] {
+        assert!(cluster.state.acl_token_by_secret(wrong_secret).is_none(), "{wrong_secret}");
     }
     let deleted = cluster.expect_accepted(Command::AclDelete(AclDelete {
         tokens: vec!["a".into(), "b".into()],

@@ -95,12 +95,12 @@ fn prohibit_overlap_skips_a_time_permanently_but_not_a_forced_launch() {
 fn the_schedule_restarts_only_when_it_changes_or_was_stopped() {
     let mut cluster = TestCluster::new();
     cluster.register_with(|job| make_periodic(job, false));
-    let first = cluster.now();
+    let first_registered_at = cluster.now();
     cluster.register_with(|job| {
         make_periodic(job, false);
         job.priority = 70;
     });
-    assert_eq!(cluster.state.last_launch("default", "j"), Some(first));
+    assert_eq!(cluster.state.last_launch("default", "j"), Some(first_registered_at));
     deregister(&mut cluster, "j", false);
     assert_eq!(cluster.expect_refused(launch("j", 1, true)).to_string(), "can't force run non-tracked job");
     cluster.register_with(|job| make_periodic(job, false));

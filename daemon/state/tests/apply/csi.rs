@@ -107,7 +107,7 @@ fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
 #[test]
 fn access_modes_determine_which_claims_can_coexist() {
     // The mode, whether the first claim is read-only, and whether another reader and another writer are allowed.
-    for (mode, first_reads, reader, writer) in [
+    for (mode, first_is_read_only, allows_reader, allows_writer) in [
         ("single-node-reader-only", true, false, false),
         (SINGLE_WRITER, false, false, false),
         (SINGLE_WRITER, true, false, true),
@@ -115,9 +115,9 @@ fn access_modes_determine_which_claims_can_coexist() {
         ("multi-node-single-writer", false, true, false),
         ("multi-node-multi-writer", false, true, true),
     ] {
-        for (read_only, is_allowed) in [(true, reader), (false, writer)] {
+        for (read_only, is_allowed) in [(true, allows_reader), (false, allows_writer)] {
             let mut cluster = cluster_with_volume(volume(mode), false);
-            cluster.expect_accepted(take_claim(1, first_reads));
+            cluster.expect_accepted(take_claim(1, first_is_read_only));
             let response = cluster.apply(take_claim(2, read_only)).response;
             assert_eq!(response.refused().is_none(), is_allowed, "{mode}, read_only {read_only}: {response:?}");
         }

@@ -12,16 +12,16 @@ fn only_a_changed_spec_creates_a_version() {
     let mut cluster = TestCluster::new();
     let first = cluster.register(1);
     assert!(matches!(first.response, Response::Job { version: 0, changed: true, .. }), "{:?}", first.response);
-    let created = cluster.index;
+    let create_index = cluster.index;
     let unchanged = cluster.register_with(|job| {
         job.task_groups[0].count = 1;
         job.submit_time = 99;
     });
     assert!(matches!(unchanged.response, Response::Job { version: 0, changed: false, .. }), "{:?}", unchanged.response);
-    assert_eq!(cluster.state.table_index(Table::Jobs), created, "nothing was written");
+    assert_eq!(cluster.state.table_index(Table::Jobs), create_index, "nothing was written");
     cluster.register(2);
     let job = cluster.job();
-    assert_eq!((job.version, job.create_index, job.job_modify_index), (1, created, cluster.index));
+    assert_eq!((job.version, job.create_index, job.job_modify_index), (1, create_index, cluster.index));
     let register_enforcing = |enforced_index| {
         Command::JobRegister(JobRegister {
             job: job.clone(),

@@ -34,18 +34,18 @@ fn an_update_replaces_the_instances_of_its_allocation_and_touches_only_what_chan
     let (web, db) = (instance("w", "web", Provider::Nomad), instance("d", "db", Provider::Nomad));
     report_services(&mut cluster, 1, vec![web.clone(), db]);
     let key = ServiceKey::nomad("default", "web");
-    let registered = cluster.state.service_index(&key);
+    let registered_index = cluster.state.service_index(&key);
 
     let applied = report_services(&mut cluster, 1, vec![web.clone()]);
     assert_eq!(service_events(&applied), [(EventKind::ServiceDeregistration, "d".to_owned())]);
     assert!(!applied.changes.contains(&WatchKey::Service(key.clone())));
-    assert_eq!(cluster.state.service_index(&key), registered);
+    assert_eq!(cluster.state.service_index(&key), registered_index);
     assert_eq!(cluster.state.service_index(&ServiceKey::nomad("default", "db")), cluster.index);
 
     report_services(&mut cluster, 1, vec![ServiceInstance { port: 81, ..web }]);
     let found: Vec<_> = cluster.state.service_instances(&key).collect();
     assert_eq!((found.len(), found[0].port), (1, 81));
-    assert_eq!((found[0].create_index, found[0].modify_index), (registered, cluster.index));
+    assert_eq!((found[0].create_index, found[0].modify_index), (registered_index, cluster.index));
     assert_round_trip(&cluster.state);
 }
 

@@ -74,8 +74,8 @@ fn a_lock_has_one_holder_and_rejects_other_writers() {
     let mut cluster = cluster_with_root_key();
     let applied = cluster.expect_accepted(acquire("first"));
     assert!(!format!("{:?}", applied.events).contains("first"), "events must not reveal the lock's ID");
-    for other in [acquire("second"), release("second"), set(sealed(1, 2), None, ""), delete(None)] {
-        assert!(matches!(cluster.expect_refused(other), Refused::Conflict(_)));
+    for conflicting_command in [acquire("second"), release("second"), set(sealed(1, 2), None, ""), delete(None)] {
+        assert!(matches!(cluster.expect_refused(conflicting_command), Refused::Conflict(_)));
     }
     cluster.expect_accepted(set(sealed(1, 3), None, "first"));
     assert_eq!(cluster.state.variable_locks().count(), 1);

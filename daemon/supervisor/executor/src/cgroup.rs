@@ -44,10 +44,10 @@ pub fn create(cgroups: &[Cgroup]) -> Result<(), StartFailure> {
                 Ok(()) => {}
             }
         }
-        for (file, value, need) in &cgroup.settings {
+        for (file, value, requirement) in &cgroup.settings {
             let path = directory.join(file);
             let result = write(&path, value);
-            if let (Err(error), Requirement::Required) = (result, need) {
+            if let (Err(error), Requirement::Required) = (result, requirement) {
                 return Err(StartFailure::from_io(Stage::Cgroup, &error, format_args!("{} = {value}", path.display())));
             }
         }
@@ -63,8 +63,8 @@ pub struct CgroupIdentity(Vec<(PathBuf, u64)>);
 impl CgroupIdentity {
     /// Records the identity of newly created cgroups.
     pub fn capture(cgroups: &[Cgroup]) -> Self {
-        let inode = |cgroup: &Cgroup| Some((cgroup.directory.clone(), inode(&cgroup.directory)?));
-        Self(task_owned(cgroups).filter_map(inode).collect())
+        let path_and_inode = |cgroup: &Cgroup| Some((cgroup.directory.clone(), inode(&cgroup.directory)?));
+        Self(task_owned(cgroups).filter_map(path_and_inode).collect())
     }
 
     /// Drops the cgroups that are gone or now belong to another run.
@@ -97,7 +97,7 @@ pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
 
 /// Returns the cgroups that a process must join, omitting any that is an ancestor of another.
 pub fn leaf_directories(cgroups: &[Cgroup]) -> Vec<PathBuf> {
-    let has_child = |outer: &Path| cgroups.iter().any(|inner| inner.directory.parent() == Some(outer));
+    let has_child = |parent: &Path| cgroups.iter().any(|candidate| candidate.directory.parent() == Some(parent));
     cgroups.iter().map(|cgroup| &cgroup.directory).filter(|directory| !has_child(directory)).cloned().collect()
 }
 
@@ -301,9 +301,9 @@ fn list_tree(directory: &Path) -> Vec<PathBuf> {
 /// Removes a cgroup and its descendants, children first.
 fn remove_tree(directory: &Path) -> io::Result<()> {
     let mut result = Ok(());
-    for next in list_tree(directory).iter().rev() {
+    for descendant in list_tree(directory).iter().rev() {
         // If a descendant remains, removing the top cgroup fails and reports it.
-        result = fs::remove_dir(next);
+        result = fs::remove_dir(descendant);
     }
     result
 }

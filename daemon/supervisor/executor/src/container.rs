@@ -53,7 +53,7 @@ pub struct ContainerSpec {
     /// Directories searched for the program before `PATH`, even if its name contains slashes.
     pub search_dirs: Vec<PathBuf>,
     /// How the container switches to its root.
-    pub pivot: RootSwitch,
+    pub root_switch: RootSwitch,
     /// The AppArmor profile of its processes, which must be loaded; `None` leaves them unconfined.
     pub apparmor: Option<String>,
 }
@@ -462,7 +462,7 @@ impl ContainerSpec {
             init: Init::Task,
             streams: Streams::Logged,
             search_dirs: Vec::new(),
-            pivot: RootSwitch::PivotRoot,
+            root_switch: RootSwitch::PivotRoot,
             apparmor: None,
         }
     }

@@ -31,7 +31,7 @@ pub fn exec(spec: &ExecSpec, target: &ExecTarget) -> Result<ForkOutcome, StartFa
         fs::write("/proc/self/attr/apparmor/exec", format!("exec {profile}"))
             .map_err(StartFailure::in_container_step(format_args!("apply the AppArmor profile {profile:?}")))?;
     }
-    let process = security::pidfd_open(*pid).map_err(enter_error)?;
+    let pidfd = security::pidfd_open(*pid).map_err(enter_error)?;
     // The descriptor pins the process, so this check cannot race with PID reuse.
     if start_ticks(*pid).map_err(enter_error)? != *expected_ticks {
         return Err(enter_error(std::io::Error::from_raw_os_error(libc::ESRCH)));
@@ -39,18 +39,18 @@ pub fn exec(spec: &ExecSpec, target: &ExecTarget) -> Result<ForkOutcome, StartFa
     let mut clone_flags = libc::CLONE_NEWNS;
     if let Some(container) = container {
         let namespaces = &container.namespaces;
-        for (share, flag) in [
+        for (mode, flag) in [
             (&namespaces.pid, libc::CLONE_NEWPID),
             (&namespaces.ipc, libc::CLONE_NEWIPC),
             (&namespaces.uts, libc::CLONE_NEWUTS),
             (&namespaces.cgroup, libc::CLONE_NEWCGROUP),
         ] {
-            clone_flags |= if *share == NamespaceMode::Host { 0 } else { flag };
+            clone_flags |= if *mode == NamespaceMode::Host { 0 } else { flag };
         }
         clone_flags |=
             if namespaces.network == nomadd_executor::container::Network::Host { 0 } else { libc::CLONE_NEWNET };
     }
-    security::join_namespaces(process, clone_flags).map_err(enter_error)?;
+    security::join_namespaces(pidfd, clone_flags).map_err(enter_error)?;
     sys::block_signals();
     match sys::fork(None).map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {

@@ -415,10 +415,10 @@ mod tests {
     #[test]
     fn parse_index_accepts_only_the_streams_prefix_and_a_canonical_number() {
         assert_eq!(parse_index("web.stdout.12", "web", Stream::Stdout), Some(12));
-        for other in
+        for invalid_name in
             ["web.stdout.", "web.stdout.01", "web.stdout.+1", "web.stderr.1", "web2.stdout.1", ".web.stdout.fifo"]
         {
-            assert_eq!(parse_index(other, "web", Stream::Stdout), None, "{other}");
+            assert_eq!(parse_index(invalid_name, "web", Stream::Stdout), None, "{invalid_name}");
         }
     }
 
@@ -461,14 +461,14 @@ mod tests {
 
     #[test]
     fn a_symlink_replacing_the_log_directory_is_not_followed() {
-        let (log_directory, other) = (TempDir::new(), TempDir::new());
-        let logs = log_directory.0.join("logs");
+        let (parent, link_target) = (TempDir::new(), TempDir::new());
+        let logs = parent.0.join("logs");
         fs::create_dir(&logs).unwrap();
         let mut log = Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).unwrap();
-        fs::rename(&logs, log_directory.0.join("old")).unwrap();
-        std::os::unix::fs::symlink(&other.0, &logs).unwrap();
+        fs::rename(&logs, parent.0.join("old")).unwrap();
+        std::os::unix::fs::symlink(&link_target.0, &logs).unwrap();
         log.write(b"one\ntwo\nthree\n");
-        assert_eq!(fs::read_dir(&other.0).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(&link_target.0).unwrap().count(), 0);
         assert_eq!(log.total_loss().lines, 2);
         assert!(Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).is_err());
     }

@@ -22,7 +22,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub fn apply_limits(command: &Command) -> Result<(), StartFailure> {
     // Raising the score is always allowed. Lowering it needs a capability, and a failure is harmless.
     drop(set_oom_score(command.oom_score_adj));
-    if let Some(path) = &command.network {
+    if let Some(path) = &command.network_namespace {
         let result = File::open(path).and_then(|file| security::join_namespaces(file, libc::CLONE_NEWNET));
         result.map_err(|error| StartFailure::from_io_at_path(Stage::Network, &error, path))?;
     }

@@ -41,7 +41,7 @@ const MAX_DRAIN_READS: usize = PIPE_BYTES as usize / BUFFER_BYTES + 1;
 
 struct Executor {
     spec: TaskSpec,
-    state: StateDirectory,
+    state_directory: StateDirectory,
     signals: std::fs::File,
     connections: Vec<Connection>,
     outputs: Vec<Output>,
@@ -68,7 +68,7 @@ struct Executor {
     /// The last reported loss, the time of that report, and the delay until the next one.
     reported_loss: Option<(Loss, Instant, Duration)>,
     /// The reservation of the task's dynamic user ID.
-    user: Option<Reservation>,
+    user_reservation: Option<Reservation>,
 }
 
 /// Runs the task until it exits.
@@ -96,14 +96,14 @@ impl Executor {
         let mut connection = control.try_clone().and_then(Connection::new).map_err(connection_error)?;
         // The agent may have died since sending the specification, and another run may own the directory by now.
         connection.receive().map_err(connection_error)?;
-        let state = StateDirectory::open(&spec.state_directory)
+        let state_directory = StateDirectory::open(&spec.state_directory)
             .map_err(|error| StartFailure::from_io_at_path(Stage::State, &error, &spec.state_directory))?;
         // Checking again after the socket exists ensures that the next agent either finds the socket or no task starts.
         if let Err(error) = connection.receive() {
-            state.close();
+            state_directory.close();
             return Err(connection_error(error));
         }
-        let user = reserve_user(&spec)?;
+        let user_reservation = reserve_user(&spec)?;
         let streams::StdioEnds { outputs, task_ends, held_open } = streams::open(&mut spec)?;
         // The unit's cgroups were inserted at the front.
         let create_result = cgroup::create(&spec.cgroups[..spec.cgroups.len() - precreated_count]);
@@ -111,7 +111,7 @@ impl Executor {
             Ok(pid) => pid,
             Err(failure) => {
                 cgroup::remove(&spec.cgroups);
-                state.close();
+                state_directory.close();
                 return Err(failure);
             }
         };
@@ -130,7 +130,7 @@ impl Executor {
         let journal = spec.journal.as_ref().filter(|_| spec.logs.is_some()).and_then(Journal::try_connect);
         let mut executor = Self {
             spec,
-            state,
+            state_directory,
             signals,
             connections: vec![connection],
             outputs,
@@ -146,13 +146,13 @@ impl Executor {
             pids_events: cgroup::pids_events(&start_report.cgroups),
             reported_loss: None,
             start_report,
-            user,
+            user_reservation,
         };
-        if let Err(error) = executor.state.write(STATE_FILE, &record) {
+        if let Err(error) = executor.state_directory.write(STATE_FILE, &record) {
             // Without the state file no agent could adopt the task, so kill it instead of losing track of it.
             executor.kill();
             cgroup::remove(&executor.spec.cgroups);
-            executor.state.close();
+            executor.state_directory.close();
             return Err(StartFailure::from_io_at_path(
                 Stage::State,
                 &error,
@@ -176,7 +176,7 @@ impl Executor {
             self.wait_and_serve(timeout, &mut buffer);
             // Reap first, so that a task that exited in time does not count as killed when the executor itself was
             // delayed.
-            let children = self.reap();
+            let remaining_children = self.reap();
             if self.kill_at.is_some_and(|deadline| deadline <= Instant::now()) {
                 self.kill_at = None;
                 self.timed_out = self.main_exit.is_none();
@@ -184,7 +184,7 @@ impl Executor {
             }
             if let Some((_, exited_at)) = &self.main_exit {
                 let exited_at = *exited_at;
-                let leftovers = self.kill_leftovers(children);
+                let leftovers = self.kill_leftovers(remaining_children);
                 let all_exited = leftovers == KillOutcome::NoProcesses;
                 let mut reads = 0..MAX_DRAIN_READS;
                 while all_exited && reads.next().is_some() && self.pump_all(&mut buffer) == ReadState::Readable {}
@@ -218,7 +218,7 @@ impl Executor {
     fn wait_and_serve(&mut self, timeout: Option<Duration>, buffer: &mut [u8]) {
         // Retry the loss marker on a timer, because the task may never write again.
         let has_unmarked_loss = self.outputs.iter_mut().any(|output| output.log_with_unmarked_loss().is_some());
-        let mut descriptors: Vec<BorrowedFd<'_>> = vec![self.signals.as_fd(), self.state.as_fd()];
+        let mut descriptors: Vec<BorrowedFd<'_>> = vec![self.signals.as_fd(), self.state_directory.as_fd()];
         descriptors.extend(self.outputs.iter().map(AsFd::as_fd));
         descriptors.extend(self.connections.iter().map(AsFd::as_fd));
         let journal_interest = self.journal.as_ref().and_then(Journal::poll_interest);
@@ -276,7 +276,7 @@ impl Executor {
             }
         }
         if ready[1] {
-            self.state.accept(&mut self.connections, &self.start_report.to_record());
+            self.state_directory.accept(&mut self.connections, &self.start_report.to_record());
         }
     }
 
@@ -350,19 +350,19 @@ impl Executor {
 
     /// Kills the processes left in the task's cgroups and among the executor's children after the main process has
     /// exited.
-    fn kill_leftovers(&mut self, children: KillOutcome) -> KillOutcome {
+    fn kill_leftovers(&mut self, remaining_children: KillOutcome) -> KillOutcome {
         // A later run of the task may have killed this one and recreated the cgroups.
         self.cgroup_identity.retain(&mut self.spec.cgroups);
-        let found = cgroup::kill(&self.spec.cgroups);
-        if children == KillOutcome::NoProcesses {
-            return found;
+        let killed_in_cgroups = cgroup::kill(&self.spec.cgroups);
+        if remaining_children == KillOutcome::NoProcesses {
+            return killed_in_cgroups;
         }
         let killed_children = match cgroup::kill_all(child_pids()) {
             // A child that is no longer listed is about to be reaped.
             KillOutcome::NoProcesses => KillOutcome::Signalled,
             killed_children => killed_children,
         };
-        found.max(killed_children)
+        killed_in_cgroups.max(killed_children)
     }
 
     /// Copies available output and drops the streams that have closed.
@@ -418,7 +418,7 @@ impl Executor {
         // Many programs exit with 0 when signalled. An interrupted batch task would then count as complete and never be
         // rerun.
         let was_interrupted = self.interrupted && (reaped.exit_code, reaped.signal) == (0, 0);
-        let exited = ExitReport {
+        let exit_report = ExitReport {
             exit_code: reaped.exit_code,
             signal: if was_interrupted { libc::SIGTERM } else { reaped.signal },
             oom_kills: totals.oom_kills.saturating_sub(self.oom_kills_before_stop),
@@ -430,12 +430,12 @@ impl Executor {
             timed_out: self.timed_out,
             error,
         };
-        let record = exited.to_record();
+        let record = exit_report.to_record();
         // Write the exit file before removing the socket, so that the agent always finds one of them.
-        let write_result = self.state.write(EXIT_FILE, &record);
+        let write_result = self.state_directory.write(EXIT_FILE, &record);
         // Release these before reporting the exit, so that a restart can take the same user and socket path.
-        self.user = None;
-        self.state.close();
+        self.user_reservation = None;
+        self.state_directory.close();
         self.broadcast(&record);
         if let Some(journal) = &mut self.journal {
             journal.finish();

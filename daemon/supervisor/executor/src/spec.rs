@@ -30,7 +30,7 @@ pub struct Command {
     /// Resource limits by kernel number (`RLIMIT_*`): (number, soft, hard).
     pub rlimits: Vec<(u32, u64, u64)>,
     /// The network namespace to join, or `None` for the agent's.
-    pub network: Option<PathBuf>,
+    pub network_namespace: Option<PathBuf>,
     /// The niceness, -20 … 19.
     pub nice: i32,
 }
@@ -222,7 +222,18 @@ pub enum Terminal {
 
 impl Command {
     fn push_to(&self, record: &mut Record) {
-        let Self { program, argv, env, working_directory, user, oom_score_adj, umask, rlimits, network, nice } = self;
+        let Self {
+            program,
+            argv,
+            env,
+            working_directory,
+            user,
+            oom_score_adj,
+            umask,
+            rlimits,
+            network_namespace,
+            nice,
+        } = self;
         record.push_bytes("program", program.as_os_str().as_bytes());
         for argument in argv {
             record.push_bytes("arg", argument.as_bytes());
@@ -243,8 +254,8 @@ impl Command {
         for (number, soft, hard) in rlimits {
             record.push("rlimit", format_args!("{number} {soft} {hard}"));
         }
-        if let Some(network) = network {
-            record.push_bytes("network", network.as_os_str().as_bytes());
+        if let Some(network_namespace) = network_namespace {
+            record.push_bytes("network", network_namespace.as_os_str().as_bytes());
         }
         record.push_some("nice", (*nice != 0).then_some(nice));
     }
@@ -279,7 +290,7 @@ impl Command {
             oom_score_adj: record.get("oom_score_adj")?.unwrap_or(0),
             umask: record.get("umask")?.unwrap_or(0o022),
             rlimits,
-            network: record
+            network_namespace: record
                 .get_bytes("network")
                 .is_some()
                 .then(|| require_absolute_path(record, "network"))
@@ -312,7 +323,7 @@ impl Cgroup {
             let (owner, directory) = CgroupOwner::PREFIXES.iter().find_map(strip_owner).ok_or_else(invalid)?;
             cgroups.push(Self { directory: PathBuf::from(os_string(directory)), owner, settings: Vec::new() });
         }
-        for (index, setting) in settings(record, "set", cgroups.len())? {
+        for (index, setting) in parse_settings(record, "set", cgroups.len())? {
             cgroups[index].settings.push(setting);
         }
         Ok(cgroups)
@@ -330,7 +341,7 @@ fn push_settings(record: &mut Record, key: &str, index: usize, settings: &[Setti
 }
 
 /// Reads a record's settings, each with the index of its cgroup or hierarchy, which must be less than `count`.
-fn settings(record: &Record, key: &'static str, count: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
+fn parse_settings(record: &Record, key: &'static str, count: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
     record
         .get_all(key)
         .map(|value| {
@@ -367,7 +378,7 @@ impl UnitSpec {
             let root = PathBuf::from(os_string(&value[space + 1..]));
             hierarchies.push(UnitHierarchy { controller, root, settings: Vec::new() });
         }
-        for (index, setting) in settings(record, "unit_set", hierarchies.len())? {
+        for (index, setting) in parse_settings(record, "unit_set", hierarchies.len())? {
             hierarchies[index].settings.push(setting);
         }
         Ok(Some(Self { name, hierarchies }))
@@ -528,7 +539,7 @@ mod tests {
             oom_score_adj: -5,
             umask: 0o027,
             rlimits: vec![(7, 1024, u64::MAX)],
-            network: Some("/run/netns/x y".into()),
+            network_namespace: Some("/run/netns/x y".into()),
             nice: -3,
         }
     }

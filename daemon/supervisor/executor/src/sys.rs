@@ -130,13 +130,13 @@ pub fn reset_signals() {
 /// readiness of the readable descriptors in order, followed by that of the cgroup file.
 pub fn poll(
     descriptors: &[BorrowedFd<'_>],
-    cgroup: Option<BorrowedFd<'_>>,
+    cgroup_file: Option<BorrowedFd<'_>>,
     writable: Option<BorrowedFd<'_>>,
     timeout: Option<Duration>,
 ) -> io::Result<Vec<bool>> {
     let entry = |fd: &BorrowedFd<'_>, events| libc::pollfd { fd: fd.as_raw_fd(), events, revents: 0 };
     let mut entries: Vec<_> = descriptors.iter().map(|fd| entry(fd, libc::POLLIN)).collect();
-    entries.extend(cgroup.iter().map(|fd| entry(fd, libc::POLLPRI)));
+    entries.extend(cgroup_file.iter().map(|fd| entry(fd, libc::POLLPRI)));
     let reported_count = entries.len();
     entries.extend(writable.iter().map(|fd| entry(fd, libc::POLLOUT)));
     let millis = timeout.map_or(-1, |time| i32::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i32::MAX));
@@ -275,8 +275,7 @@ fn wait(pid: i32, flags: libc::c_int) -> WaitOutcome {
         let pid = libc::wait4(pid, &mut status, flags | libc::__WALL, &mut usage);
         (pid, usage)
     };
-    let to_duration =
-        |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
+    let to_duration = |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
     match pid {
         0 => WaitOutcome::Running,
         pid if pid > 0 => WaitOutcome::Exited(ChildExit {

@@ -48,10 +48,10 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
     fs::write(executor_cgroup.join("cgroup.procs"), "0")?;
     let controllers: Vec<_> =
         DELEGATED_CONTROLLERS.into_iter().filter(is_available).map(|name| format!("+{name}")).collect();
-    let control = unit.join("cgroup.subtree_control");
-    if fs::write(&control, controllers.join(" ")).is_err() {
+    let subtree_control = unit.join("cgroup.subtree_control");
+    if fs::write(&subtree_control, controllers.join(" ")).is_err() {
         // Enable them one by one, so that one rejection does not affect the others.
-        controllers.iter().for_each(|controller| drop(fs::write(&control, controller)));
+        controllers.iter().for_each(|controller| drop(fs::write(&subtree_control, controller)));
     }
     let read_setting = |file: &str| {
         let text = fs::read_to_string(unit.join(file)).ok()?;
@@ -62,7 +62,10 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
         };
         Some((file.to_owned(), value, Requirement::Optional))
     };
-    Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"].into_iter().filter_map(read_setting).collect())
+    Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"]
+        .into_iter()
+        .filter_map(read_setting)
+        .collect())
 }
 
 /// Finds a unit's cgroups in `/proc/self/cgroup`, skipping v1 controllers that systemd does not use for it. Returns

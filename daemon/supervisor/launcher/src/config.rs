@@ -78,7 +78,7 @@ fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), StartFail
     // The container takes over the launcher's mount namespace. Joining it also ends the launcher's chroot.
     let mount = NamespaceMode::Path("/proc/self/ns/mnt".into());
     let (mut entries, mut files) = (Vec::new(), Vec::new());
-    for (kind, share) in [
+    for (kind, mode) in [
         ("pid", &configured.pid),
         ("ipc", &configured.ipc),
         ("uts", &configured.uts),
@@ -86,7 +86,7 @@ fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), StartFail
         ("network", &network),
         ("mount", &mount),
     ] {
-        match share {
+        match mode {
             NamespaceMode::Host => {}
             NamespaceMode::Private => entries.push(json!({ "type": kind })),
             NamespaceMode::Path(path) => {

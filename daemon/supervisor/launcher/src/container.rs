@@ -50,26 +50,28 @@ pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>)
         })
         .map_err(StartFailure::in_container_step(format_args!("mount the root {}", root.display())))?;
     let config = Config::new(&container, &root, &cgroup, version)?;
-    let pivot = container.pivot;
+    let root_switch = container.root_switch;
     let init = Init::new(container, task.command, volumes, version, Rc::clone(socket))?;
     let _chroot =
         enter_chroot(&config, &root).map_err(StartFailure::in_container_step("prepare the container's bundle"))?;
     guard::ensure_hierarchies_are_hidden()?;
     let log = ErrorLog::install(&Path::new(BUNDLE).join("errors"))
         .map_err(StartFailure::in_container_step("open the launcher's log"))?;
-    let started = build_and_start(init, pivot).map_err(|error| log.to_start_failure(&error))?;
-    started.pid().map(|pid| pid.as_raw())
+    let started = build_and_start(init, root_switch).map_err(|error| log.to_start_failure(&error))?;
+    started
+        .pid()
+        .map(|pid| pid.as_raw())
         .ok_or_else(|| StartFailure::from_message(Stage::Launcher, "the container has no process"))
 }
 
-fn build_and_start(init: Init, pivot: RootSwitch) -> Result<Container, LibcontainerError> {
+fn build_and_start(init: Init, root_switch: RootSwitch) -> Result<Container, LibcontainerError> {
     let mut container = ContainerBuilder::new("task".to_owned(), SyscallType::Linux)
         .with_root_path(BUNDLE)?
         .with_executor(init)
         .as_init(BUNDLE)
         .as_sibling(true)
         .with_systemd(false)
-        .with_no_pivot(pivot == RootSwitch::Chroot)
+        .with_no_pivot(root_switch == RootSwitch::Chroot)
         .build()?;
     container.start()?;
     Ok(container)

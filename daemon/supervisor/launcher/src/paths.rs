@@ -117,10 +117,10 @@ fn create(
             make_writable,
         );
     }
-    let new_file = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let new_file_flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let create_in = |directory: &OwnedFd| match kind {
         FileKind::Directory => stat::mkdirat(directory, name, Mode::from_bits_truncate(0o755)),
-        FileKind::File => fcntl::openat(directory, name, new_file, Mode::from_bits_truncate(0o644)).map(drop),
+        FileKind::File => fcntl::openat(directory, name, new_file_flags, Mode::from_bits_truncate(0o644)).map(drop),
     };
     let created = match create_in(&directory) {
         Err(Errno::EROFS) => create_in(&make_writable(&directory)?),

@@ -36,7 +36,7 @@ pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
     let device_attributes = device_attribute(container);
     // A container that cannot mount has nothing to propagate. With shared propagation, the launcher's own mounts below
     // the volume would leak to the host.
-    let bidirectional = (!container.capabilities.contains("CAP_SYS_ADMIN")).then_some(MsFlags::MS_SLAVE);
+    let bidirectional_flags = (!container.capabilities.contains("CAP_SYS_ADMIN")).then_some(MsFlags::MS_SLAVE);
     let mut plan = Vec::new();
     if container.namespaces.cgroup == NamespaceMode::Host {
         // Mounting cgroupfs in the host's cgroup namespace would reset the options of the host's mount, so bind it
@@ -56,16 +56,16 @@ pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
         }
         // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still lets
         // the device be written, but protects the host's node.
-        let default = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
-        let configured =
+        let default_devices = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
+        let configured_devices =
             container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
         let plan_device =
             |(host, target)| plan_mount(non_recursive_bind(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
-        plan.extend(default.chain(configured).map(plan_device));
+        plan.extend(default_devices.chain(configured_devices).map(plan_device));
     }
     let task_mounts =
         container.mounts.iter().filter(|entry| !matches!(entry.source, Source::Proc | Source::Sysfs | Source::Cgroup));
-    plan.extend(task_mounts.map(|mount| plan_mount(mount.clone(), device_attributes, bidirectional)));
+    plan.extend(task_mounts.map(|mount| plan_mount(mount.clone(), device_attributes, bidirectional_flags)));
     plan
 }
 
@@ -82,7 +82,7 @@ fn non_recursive_bind(path: &Path, target: &Path, access: Access) -> Mount {
     }
 }
 
-fn plan_mount(mount: Mount, attributes: u64, bidirectional: Option<MsFlags>) -> PlannedMount {
+fn plan_mount(mount: Mount, attributes: u64, bidirectional_flags: Option<MsFlags>) -> PlannedMount {
     let MountFlags { nosuid, noexec } = mount.flags;
     let requested = [(mount.access == Access::ReadOnly, READ_ONLY), (nosuid, NO_SUID), (noexec, NO_EXEC)];
     let attributes = requested
@@ -92,7 +92,7 @@ fn plan_mount(mount: Mount, attributes: u64, bidirectional: Option<MsFlags>) -> 
     let propagation = match mount.propagation {
         Propagation::Private => Some(MsFlags::MS_PRIVATE),
         Propagation::HostToTask => Some(MsFlags::MS_SLAVE),
-        Propagation::Bidirectional => bidirectional,
+        Propagation::Bidirectional => bidirectional_flags,
     };
     PlannedMount { mount, attributes, propagation }
 }

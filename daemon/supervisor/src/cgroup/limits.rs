@@ -117,11 +117,11 @@ fn saturating_i64(value: u64) -> i64 {
 }
 
 fn start_error(directory: &Path, error: &Error) -> StartError {
-    let context = match error.kind() {
+    let setting = match error.kind() {
         ErrorKind::WriteFailed(file, value) => format!("{} = {value}", directory.join(file).display()),
         _ => directory.display().to_string(),
     };
     let errno = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).and_then(io::Error::raw_os_error);
     let source = errno.map_or_else(|| io::Error::other(error.to_string()), io::Error::from_raw_os_error);
-    StartError::Cgroup { setting: context, source }
+    StartError::Cgroup { setting, source }
 }

@@ -121,12 +121,12 @@ impl Bus {
             in_flight_permits: Semaphore::new(MAX_IN_FLIGHT),
             runtime,
         };
-        let method = "Version";
-        let body = (MANAGER_INTERFACE, method);
+        let property = "Version";
+        let body = (MANAGER_INTERFACE, property);
         let response = bus.call_once(MANAGER_PATH, PROPERTIES_INTERFACE, "Get", &body).await?;
         let body = response.body();
-        let version: Variant<'_> = body.deserialize().map_err(invalid_response(method))?;
-        let version = String::try_from(version).map_err(|error| invalid_response(method)(error))?;
+        let version: Variant<'_> = body.deserialize().map_err(invalid_response(property))?;
+        let version = String::try_from(version).map_err(|error| invalid_response(property)(error))?;
         Ok((bus, version))
     }
 

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_names_follow_the_job_with_invalid_characters_replaced() {
+    fn unit_names_are_built_from_sanitized_job_group_and_task_names() {
         assert_eq!(names("web", "server")[0], "web.g.server.0a1b2c3d1111.3.service");
         assert_eq!(names("web-api", "a.b")[0], "web_api.g.a_b.0a1b2c3d1111.3.service");
         assert_eq!(names("a/b", "")[0], "a_b.g._.0a1b2c3d1111.3.service");

@@ -57,13 +57,13 @@ pub fn for_task<'a>(
     executor: &'a Path,
     placement: UnitPlacement<'a>,
     version: CgroupVersion,
-    control: &'a OwnedFd,
+    control_socket: &'a OwnedFd,
 ) -> Vec<Property<'a>> {
     let UnitPlacement { slice, agent_service, host_state } = placement;
     let executor = executor.to_string_lossy().into_owned();
     let arguments =
         vec![executor_manager::executor_name(spec).to_owned(), UNIT_ARGUMENT.to_owned(), spec.id.to_string()];
-    let timeout = (spec.kill_timeout + STOP_GRACE_PERIOD).as_micros();
+    let stop_timeout_us = (spec.kill_timeout + STOP_GRACE_PERIOD).as_micros();
     let mut properties: Vec<Property<'a>> = vec![
         ("Description", description(&spec.id, &spec.labels).into()),
         ("Slice", slice.into()),
@@ -71,12 +71,12 @@ pub fn for_task<'a>(
         ("Type", "exec".into()),
         ("ExecStart", vec![(executor, arguments, false)].into()),
         ("WorkingDirectory", "/".into()),
-        ("StandardInputFileDescriptor", Fd::from(control).into()),
+        ("StandardInputFileDescriptor", Fd::from(control_socket).into()),
         ("StandardOutput", "null".into()),
         ("StandardError", "null".into()),
         // A stop signals only the executor, which signals the task, waits for the kill timeout and reports.
         ("KillMode", "mixed".into()),
-        ("TimeoutStopUSec", u64::try_from(timeout).unwrap_or(u64::MAX).into()),
+        ("TimeoutStopUSec", u64::try_from(stop_timeout_us).unwrap_or(u64::MAX).into()),
         // The executor reports OOM kills, and the task decides whether it can continue.
         ("OOMPolicy", "continue".into()),
         // The exit status is in the executor's files, so the unit can be unloaded and its name reused.
@@ -219,13 +219,13 @@ fn description(id: &TaskHandleId, labels: &Labels) -> String {
 mod tests {
     use super::*;
 
-    fn formatted_properties(version: CgroupVersion, requested: &Limits) -> Vec<String> {
-        limit_properties(requested, version).into_iter().map(|(name, value)| format!("{name}={value}")).collect()
+    fn formatted_properties(version: CgroupVersion, limits: &Limits) -> Vec<String> {
+        limit_properties(limits, version).into_iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     #[test]
     fn limits_map_to_the_properties_of_each_cgroup_version() {
-        let requested = Limits {
+        let limits = Limits {
             memory_bytes: Some(1000),
             memory_max_bytes: Some(3000),
             cpu_shares: 1024,
@@ -239,7 +239,7 @@ mod tests {
             ..Limits::default()
         };
         assert_eq!(
-            formatted_properties(CgroupVersion::Unified, &requested),
+            formatted_properties(CgroupVersion::Unified, &limits),
             [
                 "MemoryMax=uint64 3000",
                 "MemorySwapMax=uint64 0",
@@ -263,8 +263,8 @@ mod tests {
             "IOAccounting=true",
             "TasksMax=uint64 10",
         ];
-        assert_eq!(formatted_properties(CgroupVersion::Legacy, &requested), expected_v1);
-        assert_eq!(for_slice(&requested), [("CPUWeight", 200_u64.into())]);
+        assert_eq!(formatted_properties(CgroupVersion::Legacy, &limits), expected_v1);
+        assert_eq!(for_slice(&limits), [("CPUWeight", 200_u64.into())]);
         assert!(formatted_properties(CgroupVersion::Unified, &Limits::default()).is_empty());
     }
 

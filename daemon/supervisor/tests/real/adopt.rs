@@ -45,8 +45,8 @@ async fn killing_the_agent_during_starts_leaks_no_task() {
     let host = TestHost::new();
     for round in 0..20 {
         let mut child = helper_command("adopt::helper_busy_daemon", &host, "").stdout(Stdio::null()).spawn().unwrap();
-        let count = || std::fs::read_dir(host.temp_dir.join("state")).map_or(0, Iterator::count);
-        wait_until("some tasks are starting", || count() > round).await;
+        let state_directory_count = || std::fs::read_dir(host.temp_dir.join("state")).map_or(0, Iterator::count);
+        wait_until("some tasks are starting", || state_directory_count() > round).await;
         child.kill().unwrap();
         child.wait().unwrap();
         let mut running = 0;
@@ -62,7 +62,7 @@ async fn killing_the_agent_during_starts_leaks_no_task() {
             }
         }
         eprintln!("round {round}: {running} were running");
-        wait_until("no state is left", || count() == 0).await;
+        wait_until("no state is left", || state_directory_count() == 0).await;
         for number in 0..20 {
             let task = format!("t{number}");
             wait_until("no cgroup is left", || host.cgroups(&task).is_empty()).await;
@@ -225,19 +225,20 @@ async fn adoption_detects_an_executor_that_died_while_the_agent_was_down() {
 async fn adoption_retries_until_the_state_files_are_readable() {
     let host = TestHost::new();
     let task = host.start("web", "sleep 1000").await;
-    let state = host.state_directory("web");
-    let (socket, exit) = (state.join(nomadd_executor::SOCKET_FILE), state.join(nomadd_executor::EXIT_FILE));
+    let state_directory = host.state_directory("web");
+    let (socket, exit_file) =
+        (state_directory.join(nomadd_executor::SOCKET_FILE), state_directory.join(nomadd_executor::EXIT_FILE));
     let moved_socket = host.temp_dir.join("aside");
     std::fs::rename(&socket, &moved_socket).unwrap();
     // A directory in place of the file causes a read error.
-    std::fs::create_dir(&exit).unwrap();
+    std::fs::create_dir(&exit_file).unwrap();
     let restarted_host = host.restarted();
-    let mut adopted = std::pin::pin!(adopt(&restarted_host));
-    let early_result = tokio::time::timeout(Duration::from_millis(100), &mut adopted).await;
+    let mut adoption = std::pin::pin!(adopt(&restarted_host));
+    let early_result = tokio::time::timeout(Duration::from_millis(100), &mut adoption).await;
     assert!(early_result.is_err(), "adoption should keep retrying: {early_result:?}");
-    std::fs::remove_dir(&exit).unwrap();
+    std::fs::remove_dir(&exit_file).unwrap();
     std::fs::rename(&moved_socket, &socket).unwrap();
-    let AdoptOutcome::Running(handle) = adopted.await else { panic!("the task should be running") };
+    let AdoptOutcome::Running(handle) = adoption.await else { panic!("the task should be running") };
     assert_eq!(handle.pid(), task.pid());
     with_timeout(handle.destroy()).await;
 }
@@ -250,8 +251,8 @@ async fn adoption_reports_never_started_and_rebooted_tasks_as_lost() {
     let state = std::fs::read_to_string(host.state_directory("web").join(nomadd_executor::STATE_FILE)).unwrap();
     with_timeout(handle.destroy()).await;
     std::fs::create_dir_all(host.state_directory("web")).unwrap();
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-    let earlier_boot_state = state.replace(boot.trim(), "11111111-2222-3333-4444-555555555555");
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+    let earlier_boot_state = state.replace(boot_id.trim(), "11111111-2222-3333-4444-555555555555");
     std::fs::write(host.state_directory("web").join(nomadd_executor::STATE_FILE), earlier_boot_state).unwrap();
     assert!(matches!(adopt(&host).await, AdoptOutcome::Lost(LossReason::Rebooted)));
     std::fs::write(host.state_directory("web").join(nomadd_executor::STATE_FILE), "garbage").unwrap();

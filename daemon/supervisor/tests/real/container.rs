@@ -216,10 +216,10 @@ async fn mounts_match_the_spec_and_symlinks_cannot_escape_the_root() {
     assert!(data.join("new").exists());
     // A source in the job's own directory cannot escape it.
     let source = Source::BindBeneath { directory: data.clone(), path: "away".into() };
-    let beneath = |container: &mut ContainerSpec| {
+    let mount_beneath = |container: &mut ContainerSpec| {
         container.mounts.push(Mount { source, ..bind(Path::new("/"), "/c", Access::ReadOnly) });
     };
-    let error = with_timeout(host.direct.start(container_spec(&host, "web", "true", beneath))).await.unwrap_err();
+    let error = with_timeout(host.direct.start(container_spec(&host, "web", "true", mount_beneath))).await.unwrap_err();
     assert!(error.error_chain().contains("data/away at /c"), "{}", error.error_chain());
     assert!(!error.is_recoverable());
 }
@@ -248,7 +248,7 @@ async fn applies_read_only_root_devices_and_working_directory() {
     let configure = |container: &mut ContainerSpec| {
         container.root_access = Access::ReadOnly;
         container.devices = vec![Device { host: "/dev/zero".into(), target: "/dev/nothing".into() }];
-        container.pivot = RootSwitch::Chroot;
+        container.root_switch = RootSwitch::Chroot;
     };
     let script = "pwd; touch x 2>/dev/null || echo ro; head -c 2 /dev/nothing | wc -c";
     let mut spec = container_spec(&host, "web", script, configure);
@@ -369,7 +369,7 @@ fn exec_request(argv: &[&str], terminal: Option<TerminalSize>) -> ExecRequest {
 }
 
 #[tokio::test]
-async fn exec_has_the_containers_privileges_also_after_an_agent_restart() {
+async fn exec_has_the_containers_privileges_before_and_after_an_agent_restart() {
     if skip_without_containers() {
         return;
     }
@@ -405,9 +405,9 @@ async fn exec_has_the_containers_privileges_also_after_an_agent_restart() {
     let size = Some(TerminalSize { rows: 31, columns: 92 });
     let mut session =
         with_timeout(handle.exec(exec_request(&["sh", "-c", "tty && stty size; sleep 1000"], size))).await.unwrap();
-    let mut first = [0; 19];
-    with_timeout(session.stdout.read_exact(&mut first)).await.unwrap();
-    assert_eq!(&first, b"/dev/pts/0\r\n31 92\r\n", "the terminal has a name in the container");
+    let mut first_output = [0; 19];
+    with_timeout(session.stdout.read_exact(&mut first_output)).await.unwrap();
+    assert_eq!(&first_output, b"/dev/pts/0\r\n31 92\r\n", "the terminal has a name in the container");
     session.control.signal(libc::SIGTERM).unwrap();
     let exit = with_timeout(session.control.wait()).await;
     assert_eq!(exit.exit_code, 128 + libc::SIGTERM);
@@ -441,8 +441,8 @@ async fn builtin_init_forwards_signals_and_killing_pid_1_kills_all_processes() {
     }
     let host = TestHost::new();
     let script = "(sleep 0.01 &); trap 'echo got; exit 4' TERM; echo $$; while :; do sleep 0.02; done";
-    let start = container_spec(&host, "web", script, |container| container.init = Init::Minimal);
-    let handle = host.direct.start(start).await.unwrap();
+    let spec = container_spec(&host, "web", script, |container| container.init = Init::Minimal);
+    let handle = host.direct.start(spec).await.unwrap();
     wait_until("the trap is set", || !host.stdout("web").is_empty()).await;
     handle.stop(libc::SIGTERM, std::time::Duration::from_secs(50)).await.unwrap();
     let status = wait_for_exit(&handle).await;
@@ -477,16 +477,23 @@ async fn a_stuck_task_whose_executor_died_is_not_reported_as_exited() {
     let (restarted_host, id, state) = (host.restarted(), TestHost::id("web"), host.state_directory("web"));
     // Longer than the retries to remove a cgroup take.
     let wait_limit = std::time::Duration::from_secs(6);
-    let (wait_result, adopt_result) = tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
+    let (wait_result, adopt_result) =
+        tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
     let is_stuck = matches!(&adopt_result, Ok(AdoptOutcome::Running(adopted)) if adopted.exit_status().is_none());
     kill(parent, libc::SIGCONT).unwrap();
     nsenter_child.wait().unwrap();
-    assert!(wait_result.is_err() && is_stuck, "a stuck task must not count as exited: {wait_result:?} {adopt_result:?}");
-    let Ok(AdoptOutcome::Running(adopted)) = adopt_result else { panic!("the stuck task should be adopted as running") };
+    assert!(
+        wait_result.is_err() && is_stuck,
+        "a stuck task must not count as exited: {wait_result:?} {adopt_result:?}"
+    );
+    let Ok(AdoptOutcome::Running(adopted)) = adopt_result else {
+        panic!("the stuck task should be adopted as running")
+    };
     for handle in [handle, adopted] {
         assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL);
     }
-    let outcome = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap(); match outcome {
+    let outcome = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap();
+    match outcome {
         AdoptOutcome::Lost(LossReason::ExecutorDied) => {}
         // A task whose processes are slow to exit is adopted as running.
         AdoptOutcome::Running(handle) => assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL),

@@ -64,9 +64,12 @@ async fn command_joins_the_tasks_cgroups_and_is_killed_with_it() {
     let task = host.start("web", "sleep 1000").await;
     for terminal in [None, Some(TERMINAL_SIZE)] {
         let session = exec(&host, &task, "while :; do sleep 0.01; done", terminal).await;
-        let count = |cgroup: &PathBuf| std::fs::read_to_string(cgroup.join("cgroup.procs")).unwrap().lines().count();
-        wait_until("the command is in each cgroup", || host.cgroups("web").iter().all(|cgroup| count(cgroup) >= 2))
-            .await;
+        let process_count =
+            |cgroup: &PathBuf| std::fs::read_to_string(cgroup.join("cgroup.procs")).unwrap().lines().count();
+        wait_until("the command is in each cgroup", || {
+            host.cgroups("web").iter().all(|cgroup| process_count(cgroup) >= 2)
+        })
+        .await;
         session.control.signal(libc::SIGTERM).unwrap();
         assert_eq!(with_timeout(session.control.wait()).await.exit_code, 143);
     }

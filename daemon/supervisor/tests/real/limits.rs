@@ -128,11 +128,12 @@ async fn cpu_quota_and_niceness_are_applied() {
     }
     let limits = Limits { cpu_shares: 100, cpu_quota: Some(250_000), nice: 4, ..Limits::default() };
     let handle = start_with_limits(&host, "nice; exec sleep 1000", limits).await;
-    let texts = host.cgroups("web").into_iter().filter_map(|directory| {
-        let file = |name: &str| fs::read_to_string(directory.join(name)).ok();
-        file("cpu.max").or_else(|| Some(format!("{} {}", file("cpu.cfs_quota_us")?.trim(), file("cpu.cfs_period_us")?)))
+    let quotas = host.cgroups("web").into_iter().filter_map(|directory| {
+        let read_file = |name: &str| fs::read_to_string(directory.join(name)).ok();
+        read_file("cpu.max")
+            .or_else(|| Some(format!("{} {}", read_file("cpu.cfs_quota_us")?.trim(), read_file("cpu.cfs_period_us")?)))
     });
-    assert_eq!(texts.collect::<Vec<_>>(), ["25000 100000\n"]);
+    assert_eq!(quotas.collect::<Vec<_>>(), ["25000 100000\n"]);
     wait_until("the task has printed its niceness", || host.stdout("web") == "4\n").await;
     handle.destroy().await;
 }
@@ -221,12 +222,12 @@ async fn task_joins_an_override_cgroup_without_removing_it() {
     wait_until("the task's children have exited", is_empty).await;
     let mut spec = host.spec("web", "true");
     spec.cgroup_override = Some(CgroupOverride::V2("../..".into()));
-    let text = "cannot apply the task's resource limits: cgroup \"../..\" of the task's configuration is outside the hierarchy";
-    assert_eq!(host.start_error(spec).await.error_chain(), text);
+    let expected = "cannot apply the task's resource limits: cgroup \"../..\" of the task's configuration is outside the hierarchy";
+    assert_eq!(host.start_error(spec).await.error_chain(), expected);
 }
 
 #[tokio::test]
-async fn note_lists_unenforced_limits() {
+async fn unenforced_note_lists_the_missing_controllers() {
     let host = TestHost::new();
     let limits = Limits { cores: Some("0".into()), pids: Some(1), ..memory_limits(1) };
     let missing: Vec<_> = host

@@ -76,15 +76,17 @@ async fn task_survives_removal_of_its_log_directory_and_the_loss_is_counted() {
 struct SmallDisk(std::path::PathBuf);
 
 impl SmallDisk {
-    fn mount(temp_dir: &std::path::Path, kilobytes: u32) -> Option<Self> {
+    fn mount(mount_point: &std::path::Path, kilobytes: u32) -> Option<Self> {
         let options = format!("size={kilobytes}k");
-        let mount_status =
-            std::process::Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(temp_dir).status();
+        let mount_status = std::process::Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
+            .arg(mount_point)
+            .status();
         if !mount_status.is_ok_and(|status| status.success()) {
             eprintln!("SKIPPED: cannot mount a tmpfs on this host");
             return None;
         }
-        Some(Self(temp_dir.to_owned()))
+        Some(Self(mount_point.to_owned()))
     }
 }
 
@@ -111,7 +113,7 @@ async fn full_disk_removes_the_oldest_rotated_files_without_losing_lines() {
 }
 
 #[tokio::test]
-async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() {
+async fn full_disk_without_rotated_files_drops_and_counts_whole_lines() {
     let host = TestHost::new();
     let logs = host.temp_dir.join("logs");
     let Some(_disk) = SmallDisk::mount(&logs, 400) else { return };

@@ -52,25 +52,25 @@ async fn each_failing_step_of_a_start_has_its_own_message() {
         configure(&mut spec);
         spec
     };
-    let check = async |spec, expected: String| {
+    let assert_start_error = async |spec, expected: String| {
         let error = host.start_error(spec).await;
         assert_eq!(error.error_chain(), expected);
         assert!(!error.is_recoverable());
     };
-    check(spec_with(&|spec| spec.program = "/no/such".into()), "command /no/such not found".into()).await;
-    let text = format!("{} cannot be executed: the interpreter or loader it names does not exist", script.display());
-    check(spec_with(&|spec| spec.program = script.clone()), text).await;
-    let text = format!("{} is not executable by the task's user", non_executable.display());
-    check(spec_with(&|spec| spec.program = non_executable.clone()), text).await;
-    let text = format!("{} is not an executable for this platform", garbage.display());
-    check(spec_with(&|spec| spec.program = garbage.clone()), text).await;
-    let text = "cannot run as the task's user: user \"nobody-at-all\" does not exist on this host";
-    check(spec_with(&|spec| spec.user = Some("nobody-at-all".into())), text.into()).await;
-    let text = "cannot enter the working directory /no/such: No such file or directory";
-    check(spec_with(&|spec| spec.working_directory = "/no/such".into()), text.into()).await;
-    let text = "the executor rejected the task: the command or its environment contains a NUL byte";
-    check(spec_with(&|spec| spec.argv.push("a\0b".into())), text.into()).await;
-    check(
+    assert_start_error(spec_with(&|spec| spec.program = "/no/such".into()), "command /no/such not found".into()).await;
+    let message = format!("{} cannot be executed: the interpreter or loader it names does not exist", script.display());
+    assert_start_error(spec_with(&|spec| spec.program = script.clone()), message).await;
+    let message = format!("{} is not executable by the task's user", non_executable.display());
+    assert_start_error(spec_with(&|spec| spec.program = non_executable.clone()), message).await;
+    let message = format!("{} is not an executable for this platform", garbage.display());
+    assert_start_error(spec_with(&|spec| spec.program = garbage.clone()), message).await;
+    let message = "cannot run as the task's user: user \"nobody-at-all\" does not exist on this host";
+    assert_start_error(spec_with(&|spec| spec.user = Some("nobody-at-all".into())), message.into()).await;
+    let message = "cannot enter the working directory /no/such: No such file or directory";
+    assert_start_error(spec_with(&|spec| spec.working_directory = "/no/such".into()), message.into()).await;
+    let message = "the executor rejected the task: the command or its environment contains a NUL byte";
+    assert_start_error(spec_with(&|spec| spec.argv.push("a\0b".into())), message.into()).await;
+    assert_start_error(
         spec_with(&|spec| spec.limits.cores = Some("x".into())),
         "cannot apply the task's resource limits: \"x\" is not a list of cores like 0-2,7".into(),
     )

@@ -122,8 +122,8 @@ async fn a_task_that_is_being_stopped_gets_the_signal_once() {
 #[tokio::test]
 async fn stop_signal_is_delivered_once_when_the_executor_hangs() {
     let host = TestHost::new();
-    let trap_output = host.temp_dir.join("said");
-    let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", trap_output.display());
+    let trap_file = host.temp_dir.join("said");
+    let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", trap_file.display());
     let handle = host.start("web", &format!("{traps}; echo ready; while :; do sleep 0.01; done")).await;
     wait_until("the traps are set", || host.stdout("web") == "ready\n").await;
     let executor = executor_pid(&host, "web");
@@ -131,13 +131,13 @@ async fn stop_signal_is_delivered_once_when_the_executor_hangs() {
     nomadd_executor::process::kill(executor, libc::SIGSTOP).unwrap();
     assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoResponse));
     wait_until("the task has received the signal", || {
-        std::fs::read_to_string(&trap_output).is_ok_and(|content| content == "saving\n")
+        std::fs::read_to_string(&trap_file).is_ok_and(|content| content == "saving\n")
     })
     .await;
     nomadd_executor::process::kill(executor, libc::SIGCONT).unwrap();
     handle.signal(libc::SIGUSR1).await.unwrap();
     assert_eq!(wait_for_exit(&handle).await.exit_code, 5);
-    assert_eq!(std::fs::read_to_string(&trap_output).unwrap(), "saving\n");
+    assert_eq!(std::fs::read_to_string(&trap_file).unwrap(), "saving\n");
 }
 
 #[tokio::test]

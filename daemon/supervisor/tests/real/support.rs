@@ -22,7 +22,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds the executor and the launcher once, because cargo does not build other packages' binaries for tests.
 pub fn executor_path() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    static EXECUTOR_PATH: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
         if let Some(explicit_path) = std::env::var_os("NOMADD_EXECUTOR") {
             return PathBuf::from(explicit_path);
@@ -42,7 +42,7 @@ pub fn executor_path() -> PathBuf {
         assert!(path.is_file(), "no {}", path.display());
         path
     };
-    BUILT.get_or_init(build).clone()
+    EXECUTOR_PATH.get_or_init(build).clone()
 }
 
 /// One test's directory and supervisor, cleaned up on drop.
@@ -146,7 +146,7 @@ impl TestHost {
     /// The cgroup directories of a task that exist.
     pub fn cgroups(&self, task: &str) -> Vec<PathBuf> {
         let name = Path::new(&self.cgroup_parent).join(Self::id(task).cgroup_name());
-        self.roots().into_iter().map(|root| root.join(&name)).filter(|path| path.is_dir()).collect()
+        self.hierarchy_roots().into_iter().map(|root| root.join(&name)).filter(|path| path.is_dir()).collect()
     }
 
     /// Lists the processes in the task's cgroups.
@@ -161,7 +161,7 @@ impl TestHost {
         pids
     }
 
-    fn roots(&self) -> Vec<PathBuf> {
+    fn hierarchy_roots(&self) -> Vec<PathBuf> {
         let hierarchies = nomadd_supervisor::cgroup::Hierarchies::detect();
         hierarchies.roots().map(Path::to_owned).collect()
     }
@@ -174,7 +174,7 @@ impl Drop for TestHost {
         }
         // A failed test leaves its tasks running.
         let task_cgroup = |directory| Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() };
-        for root in self.roots() {
+        for root in self.hierarchy_roots() {
             let parent = root.join(&self.cgroup_parent);
             let tasks = fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path());
             cgroup::remove(&tasks.filter(|path| path.is_dir()).map(task_cgroup).collect::<Vec<_>>());

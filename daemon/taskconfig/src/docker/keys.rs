@@ -188,10 +188,10 @@ pub fn reject_unsupported(config: &ConfigReader<'_>) -> Result<(), ConfigError> 
         let supported = ["no-new-privileges", "seccomp=unconfined", "apparmor=unconfined", "label=disable"];
         let boolean_forms = ["no-new-privileges=true", "no-new-privileges=false"];
         let normalized = option.replacen(':', "=", 1);
-        let names_profile = ["seccomp=", "apparmor="]
+        let has_profile_name = ["seccomp=", "apparmor="]
             .iter()
             .any(|key| normalized.strip_prefix(key).is_some_and(|name| !name.is_empty()));
-        if !names_profile && !supported.contains(&&*normalized) && !boolean_forms.contains(&&*normalized) {
+        if !has_profile_name && !supported.contains(&&*normalized) && !boolean_forms.contains(&&*normalized) {
             let supported = supported.join(", ");
             let reason = format!(
                 "contains {option:?}; supported are {supported}, no-new-privileges=false, apparmor=PROFILE and \

@@ -254,7 +254,7 @@ fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
             }
             match driver_options.is_empty() {
                 true => MountSource::Volume { name, copy },
-                false => MountSource::Filesystem { filesystem: filesystem(driver_options)?, copy },
+                false => MountSource::Filesystem { filesystem: parse_filesystem(driver_options)?, copy },
             }
         }
         other => return Err(format!("has the type {other:?}; use bind, tmpfs or volume")),
@@ -263,7 +263,7 @@ fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
 }
 
 /// Parses the options of the volume driver `local`.
-fn filesystem(mut driver_options: BTreeMap<String, String>) -> Result<Filesystem, String> {
+fn parse_filesystem(mut driver_options: BTreeMap<String, String>) -> Result<Filesystem, String> {
     let [kind, device, options] = ["type", "device", "o"].map(|name| driver_options.remove(name).unwrap_or_default());
     if let Some(other) = driver_options.keys().next() {
         return Err(format!(
@@ -290,8 +290,7 @@ fn parse_host_path(text: &str) -> Result<HostPath, String> {
 
 /// Validates a volume name.
 fn parse_volume_name(source: &str) -> Result<String, String> {
-    let is_valid_char =
-        |character: char| character.is_ascii_alphanumeric() || matches!(character, '_' | '.' | '-');
+    let is_valid_char = |character: char| character.is_ascii_alphanumeric() || matches!(character, '_' | '.' | '-');
     if !(1..=200).contains(&source.len()) || !source.chars().all(is_valid_char) || source.starts_with(['.', '-']) {
         return Err(format!(
             "has the source {source:?}; a volume's name is up to 200 letters, digits, '_', '.' and '-'"

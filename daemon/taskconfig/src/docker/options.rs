@@ -121,12 +121,12 @@ pub enum SysctlNamespace {
 pub fn sysctl(config: &ConfigReader<'_>) -> Result<BTreeMap<String, (String, SysctlNamespace)>, ConfigError> {
     let namespace_of = |name: &str| {
         let is_valid_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
-        let ipc = ["kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem"].contains(&name)
+        let is_ipc = ["kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem"].contains(&name)
             || name.starts_with("kernel.shm")
             || name.starts_with("fs.mqueue.");
         match name.bytes().all(is_valid_byte) && !name.contains("..") {
             true if name.starts_with("net.") => Some(SysctlNamespace::Network),
-            true if ipc => Some(SysctlNamespace::Ipc),
+            true if is_ipc => Some(SysctlNamespace::Ipc),
             _ => None,
         }
     };
@@ -150,7 +150,7 @@ pub fn devices(config: &ConfigReader<'_>) -> Result<Vec<(String, String)>, Confi
     let blocks = config.blocks("devices", &keys::DEVICES)?.into_iter();
     let blocks =
         blocks.map(|device| ["host_path", "container_path", "cgroup_permissions"].map(|key| device.string(key)));
-    let texts = config.strings("devices").into_iter().map(|text| {
+    let from_strings = config.strings("devices").into_iter().map(|text| {
         let (host, rest) = text.split_once(':').unwrap_or((&text, ""));
         let (container_path, permissions) = match rest.split_once(':') {
             Some(pair) => pair,
@@ -160,7 +160,7 @@ pub fn devices(config: &ConfigReader<'_>) -> Result<Vec<(String, String)>, Confi
         [host, container_path, permissions].map(str::to_owned)
     });
     let mut devices = Vec::new();
-    for [host, container_path, permissions] in blocks.chain(texts) {
+    for [host, container_path, permissions] in blocks.chain(from_strings) {
         // Device nodes created in a container never work, so `m` is ignored.
         let mut letters: Vec<char> = permissions.chars().filter(|letter| *letter != 'm').collect();
         letters.sort_unstable();

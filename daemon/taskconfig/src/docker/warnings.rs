@@ -77,9 +77,9 @@ fn block_warnings(config: &ConfigReader<'_>) -> Result<Vec<ConfigError>, ConfigE
         for mount in config.blocks(key, &keys::MOUNT)? {
             let kind =
                 Some(mount.string("type")).filter(|kind| !kind.is_empty()).unwrap_or_else(|| "volume".to_owned());
-            for other in ["bind", "tmpfs", "volume"].into_iter().filter(|other| *other != kind) {
-                if mount.has(&format!("{other}_options")) {
-                    warn(&format!("{key}.{other}_options"), &format!("has no effect on a mount of type {kind:?}"));
+            for other_kind in ["bind", "tmpfs", "volume"].into_iter().filter(|other_kind| *other_kind != kind) {
+                if mount.has(&format!("{other_kind}_options")) {
+                    warn(&format!("{key}.{other_kind}_options"), &format!("has no effect on a mount of type {kind:?}"));
                 }
             }
             if mount.blocks("volume_options", &keys::VOLUME)?.iter().any(|options| !options.map("labels").is_empty()) {

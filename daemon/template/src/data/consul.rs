@@ -39,7 +39,7 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
         .iter()
         .filter_map(|instance| Some((&**instance, *nodes.get(&instance.node_id)?)))
         .filter(|(instance, node)| {
-            (states.contains("any") || states.contains(status(instance, node)))
+            (states.contains("any") || states.contains(instance_status(instance, node)))
                 && tag.is_none_or(|tag| instance.tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag)))
                 && matches_datacenter(call, datacenter, node)
         })
@@ -128,7 +128,7 @@ fn matches_datacenter(call: &Call<'_>, datacenter: &str, node: &CatalogNode) -> 
     ["", node.datacenter.as_str(), &call.pass.request.region].contains(&datacenter)
 }
 
-fn status(instance: &ServiceInstance, node: &CatalogNode) -> &'static str {
+fn instance_status(instance: &ServiceInstance, node: &CatalogNode) -> &'static str {
     state_name(if node.alive { instance.state() } else { CheckState::Critical })
 }
 
@@ -203,7 +203,7 @@ fn health_service(instance: &ServiceInstance, node: &CatalogNode) -> Value {
         ("Name", instance.name.as_str().into()),
         ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
         ("Checks", Value::list(checks)),
-        ("Status", status(instance, node).into()),
+        ("Status", instance_status(instance, node).into()),
         ("Port", instance.port.into()),
         ("Weights", Value::record("AgentWeights", vec![("Passing", passing.into()), ("Warning", warning.into())])),
     ];

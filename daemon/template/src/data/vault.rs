@@ -60,12 +60,12 @@ pub(super) fn pki_cert(call: &Call<'_>) -> CallResult {
     } else if !data["certificate"].is_string() {
         fail!("Vault's response has no certificate; the path must be one such as pki/issue/ROLE");
     }
-    let pem = |block: &Json| block.as_str().map_or(String::new(), |text| format!("{}\n", text.trim_end()));
+    let pem_text = |block: &Json| block.as_str().map_or(String::new(), |text| format!("{}\n", text.trim_end()));
     let mut fields = vec![
-        ("Cert", pem(&data["certificate"]).into()),
-        ("Key", pem(&data["private_key"]).into()),
-        ("CA", pem(&data["issuing_ca"]).into()),
-        ("CAChain", Value::list(data["ca_chain"].as_array().into_iter().flatten().map(pem))),
+        ("Cert", pem_text(&data["certificate"]).into()),
+        ("Key", pem_text(&data["private_key"]).into()),
+        ("CA", pem_text(&data["issuing_ca"]).into()),
+        ("CAChain", Value::list(data["ca_chain"].as_array().into_iter().flatten().map(pem_text))),
     ];
     // Templates for early versions of consul-template write `.Data.Cert`.
     fields.push(("Data", Value::record("PemEncoded", fields.clone())));

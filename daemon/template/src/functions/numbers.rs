@@ -10,7 +10,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("subtract", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_sub(b)), |a, b| a - b)),
     exact("multiply", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_mul(b)), |a, b| a * b)),
     exact("divide", 2, |c| arithmetic(c, i64::checked_div, |a, b| a / b)),
-    exact("modulo", 2, |c| division_result(c.int(1)?.checked_rem(c.int(0)?))),
+    exact("modulo", 2, |c| int_or_division_error(c.int(1)?.checked_rem(c.int(0)?))),
     exact("minimum", 2, |c| arithmetic(c, |a, b| Some(a.min(b)), f64::min)),
     exact("maximum", 2, |c| arithmetic(c, |a, b| Some(a.max(b)), f64::max)),
     exact("parseBool", 1, |c| match c.str(0)? {
@@ -39,8 +39,8 @@ pub(super) fn sequence(start: i64, end: i64, step: i64) -> CallResult<Vec<i64>> 
     Ok(numbers)
 }
 
-pub(super) fn division_result(quotient: Option<i64>) -> CallResult {
-    quotient.map(Value::Int).ok_or_else(|| CallError::new("integer divide by zero"))
+pub(super) fn int_or_division_error(result: Option<i64>) -> CallResult {
+    result.map(Value::Int).ok_or_else(|| CallError::new("integer divide by zero"))
 }
 
 fn parse<T: std::str::FromStr + Default>(text: &str) -> CallResult<T> {
@@ -51,14 +51,18 @@ fn parse<T: std::str::FromStr + Default>(text: &str) -> CallResult<T> {
 }
 
 /// The piped value, which comes last, is the left operand.
-fn arithmetic(call: &Call<'_>, integers: fn(i64, i64) -> Option<i64>, floats: fn(f64, f64) -> f64) -> CallResult {
-    let float = |value: &Value| match value {
+fn arithmetic(
+    call: &Call<'_>,
+    integer_operation: fn(i64, i64) -> Option<i64>,
+    float_operation: fn(f64, f64) -> f64,
+) -> CallResult {
+    let to_float = |value: &Value| match value {
         Value::Int(number) => Ok(*number as f64),
         Value::Float(number) => Ok(*number),
         other => fail!("expected a number, got {}; convert a string with parseInt", other.type_name()),
     };
     match (call.value(1), call.value(0)) {
-        (Value::Int(left), Value::Int(right)) => division_result(integers(*left, *right)),
-        (left, right) => Ok(floats(float(left)?, float(right)?).into()),
+        (Value::Int(left), Value::Int(right)) => int_or_division_error(integer_operation(*left, *right)),
+        (left, right) => Ok(float_operation(to_float(left)?, to_float(right)?).into()),
     }
 }

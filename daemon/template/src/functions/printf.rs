@@ -7,18 +7,19 @@ use std::sync::Arc;
 use crate::error::{CallError, CallResult};
 use crate::value::Value;
 
-pub(super) fn format(layout: &str, arguments: &[Value]) -> CallResult {
+pub(super) fn format(format_string: &str, arguments: &[Value]) -> CallResult {
     let mut text = String::new();
     let mut remaining = arguments.iter();
-    let mut rest = layout;
+    let mut rest = format_string;
     while let Some(start) = rest.find('%') {
-        let flags = rest[start + 1..].find(|c: char| !"+-# .".contains(c) && !c.is_ascii_digit());
-        let verb_at = flags.map(|length| start + 1 + length).filter(|at| rest.as_bytes()[*at].is_ascii());
+        let flags_length = rest[start + 1..].find(|c: char| !"+-# .".contains(c) && !c.is_ascii_digit());
+        let verb_index =
+            flags_length.map(|length| start + 1 + length).filter(|index| rest.as_bytes()[*index].is_ascii());
         // Argument indexes, widths from arguments and malformed directives need the whole format string.
-        let Some(verb_at) = verb_at.filter(|at| !matches!(rest.as_bytes()[*at], b'[' | b'*')) else {
-            return Ok(gotmpl_printf(layout, arguments)?.into());
+        let Some(verb_index) = verb_index.filter(|index| !matches!(rest.as_bytes()[*index], b'[' | b'*')) else {
+            return Ok(gotmpl_printf(format_string, arguments)?.into());
         };
-        let directive = &rest[start..=verb_at];
+        let directive = &rest[start..=verb_index];
         text += &rest[..start];
         if directive.ends_with('%') {
             text.push('%');
@@ -27,7 +28,7 @@ pub(super) fn format(layout: &str, arguments: &[Value]) -> CallResult {
         } else {
             text += &gotmpl_printf(directive, &[])?;
         }
-        rest = &rest[verb_at + 1..];
+        rest = &rest[verb_index + 1..];
     }
     text += rest;
     if remaining.len() > 0 {
@@ -50,8 +51,8 @@ fn format_one(directive: &str, value: &Value) -> CallResult<String> {
 }
 
 /// gotmpl exposes its formatter only as a template function.
-fn gotmpl_printf(layout: &str, arguments: &[Value]) -> CallResult<String> {
-    let mut data = BTreeMap::from([(Arc::from("layout"), gotmpl::Value::String(layout.into()))]);
+fn gotmpl_printf(format_string: &str, arguments: &[Value]) -> CallResult<String> {
+    let mut data = BTreeMap::from([(Arc::from("layout"), gotmpl::Value::String(format_string.into()))]);
     let mut action = "{{printf .layout".to_owned();
     for (index, argument) in arguments.iter().enumerate() {
         let scalar = match argument {

@@ -36,7 +36,7 @@ fn write_table(text: &mut String, path: &[String], entries: Entries) -> CallResu
     let mut nested = Vec::new();
     for (name, value) in entries {
         match as_tables(&value) {
-            Some(found) => nested.push((name, found)),
+            Some(tables_and_brackets) => nested.push((name, tables_and_brackets)),
             None if value == Value::Nil => {}
             None => *text += &format!("{indent}{} = {}\n", format_key(&name)?, format_inline(&value)?),
         }

@@ -19,18 +19,18 @@ struct OpenBlock<'a> {
 
 pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
     let error = |offset, message: String| Err(TemplateError::at_offset(ErrorKind::Syntax, text, offset, message));
-    let mut open: Vec<OpenBlock<'_>> = Vec::new();
+    let mut open_blocks: Vec<OpenBlock<'_>> = Vec::new();
     let mut branches = 0;
-    let mut next = 0;
+    let mut search_start = 0;
     let mut action_bytes = 0;
-    while let Some(found) = text[next..].find(left) {
-        let offset = next + found;
+    while let Some(found) = text[search_start..].find(left) {
+        let offset = search_start + found;
         let inside = &text[offset + left.len()..];
         let action = inside.strip_prefix('-').unwrap_or(inside).trim_start();
         let Some(length) = action_length(action, right) else {
             return error(offset, format!("unclosed action: {right} or the end of a string or comment is missing"));
         };
-        next = text.len() - action.len() + length;
+        search_start = text.len() - action.len() + length;
         action_bytes += length;
         if action_bytes > MAX_ACTION_BYTES {
             let message = format!("the actions of the template have more than {} KiB", MAX_ACTION_BYTES >> 10);
@@ -39,17 +39,19 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
         let keyword = first_word(action);
         match keyword {
             "if" | "range" | "with" | "define" | "block" => {
-                if keyword == "define" && !open.is_empty() {
+                if keyword == "define" && !open_blocks.is_empty() {
                     return error(offset, "define is only allowed outside of other blocks".to_owned());
                 }
-                open.push(OpenBlock { keyword, offset, branches: 1, has_else: false });
+                open_blocks.push(OpenBlock { keyword, offset, branches: 1, has_else: false });
                 branches += 1;
-                if keyword == "block" && open.iter().filter(|o| o.keyword == "block").count() > MAX_NESTED_BLOCK_ACTIONS
+                if keyword == "block"
+                    && open_blocks.iter().filter(|open_block| open_block.keyword == "block").count()
+                        > MAX_NESTED_BLOCK_ACTIONS
                 {
                     return error(offset, format!("more than {MAX_NESTED_BLOCK_ACTIONS} nested block actions"));
                 }
             }
-            "else" => match open.last_mut() {
+            "else" => match open_blocks.last_mut() {
                 Some(block) if !block.has_else && !matches!(block.keyword, "define" | "block") => {
                     if matches!(first_word(action[keyword.len()..].trim_start()), "if" | "with") {
                         block.branches += 1;
@@ -60,7 +62,7 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
                 }
                 _ => return error(offset, format!("unexpected {left}else{right}")),
             },
-            "end" => match open.pop() {
+            "end" => match open_blocks.pop() {
                 Some(block) => branches -= block.branches,
                 None => return error(offset, format!("unexpected {left}end{right}")),
             },
@@ -70,7 +72,7 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
             return error(offset, format!("more than {MAX_OPEN_BRANCHES} nested blocks and else-if branches"));
         }
     }
-    match open.last() {
+    match open_blocks.last() {
         Some(block) => error(block.offset, format!("{} is never closed: {left}end{right} is missing", block.keyword)),
         None => Ok(()),
     }

@@ -75,8 +75,8 @@ pub(super) fn register(tera: &mut Tera, pass: &Arc<Pass>) {
 }
 
 fn call(pass: &Pass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kwargs) -> TeraResult<tera::Value> {
-    let (name, target, parameters) = *binding;
-    let call_error = |message: String| tera::Error::message(format!("error calling {name}: {message}"));
+    let (tera_name, go_name, parameters) = *binding;
+    let call_error = |message: String| tera::Error::message(format!("error calling {tera_name}: {message}"));
     let parameter_names =
         || parameters.iter().map(|parameter| parameter.trim_end_matches('?')).filter(|parameter| *parameter != "_");
     if let Some((unknown, _)) =
@@ -101,13 +101,13 @@ fn call(pass: &Pass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kw
             None => return Err(call_error(format!("the argument {parameter} is missing"))),
         }
     }
-    let target = match (target, arguments.len()) {
+    let go_name = match (go_name, arguments.len()) {
         ("env", 2) => "envOrDefault",
         ("key", 2) => "keyOrDefault",
-        _ => target,
+        _ => go_name,
     };
-    let function = functions::find(target).ok_or_else(|| call_error("no such function".to_owned()))?;
-    let result = pass.check_enabled(target).and_then(|()| function.call(pass, &arguments));
+    let function = functions::find(go_name).ok_or_else(|| call_error("no such function".to_owned()))?;
+    let result = pass.check_enabled(go_name).and_then(|()| function.call(pass, &arguments));
     result.map(|value| to_tera(&value)).map_err(|error| call_error(error.0))
 }
 

@@ -145,24 +145,24 @@ pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Contr
 /// Lists one page of the provider's snapshots.
 pub async fn list_snapshots(
     plugins: &Registry,
-    id: &str,
+    plugin_id: &str,
     secrets: &Map,
     max_entries: i32,
     token: String,
 ) -> ControllerResult {
-    let (client, capabilities) = healthy_controller(plugins, id).await?;
+    let (client, capabilities) = healthy_controller(plugins, plugin_id).await?;
     require_capability(capabilities.supports_list_snapshots, "listing snapshots")?;
     let request =
         wire::ListSnapshotsRequest { max_entries, starting_token: token, secrets: secrets.clone(), ..<_>::default() };
     let wire::ListSnapshotsResponse { entries, next_token } =
         client.call("/csi.v1.Controller/ListSnapshots", request, secrets).await?;
-    let snapshots = entries.into_iter().map(|entry| convert::snapshot(entry, id)).collect();
+    let snapshots = entries.into_iter().map(|entry| convert::snapshot(entry, plugin_id)).collect();
     Ok(VolumeOutcome { snapshots, next_token, ..VolumeOutcome::default() })
 }
 
 /// Lists one page of the provider's volumes.
-pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token: String) -> ControllerResult {
-    let (client, capabilities) = healthy_controller(plugins, id).await?;
+pub async fn list_volumes(plugins: &Registry, plugin_id: &str, max_entries: i32, token: String) -> ControllerResult {
+    let (client, capabilities) = healthy_controller(plugins, plugin_id).await?;
     require_capability(capabilities.supports_list_volumes, "listing volumes")?;
     let request = wire::ListVolumesRequest { max_entries, starting_token: token };
     let wire::ListVolumesResponse { entries, next_token } =
@@ -171,8 +171,8 @@ pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token:
     Ok(VolumeOutcome { volumes, next_token, ..VolumeOutcome::default() })
 }
 
-async fn healthy_controller(plugins: &Registry, id: &str) -> Result<(CsiClient, CSIControllerInfo), Error> {
-    let plugin = plugins.get(id, PluginRole::Controller).await?;
+async fn healthy_controller(plugins: &Registry, plugin_id: &str) -> Result<(CsiClient, CSIControllerInfo), Error> {
+    let plugin = plugins.get(plugin_id, PluginRole::Controller).await?;
     Ok((plugin.client.clone(), plugin.info.controller_info.clone().unwrap_or_default()))
 }
 

@@ -60,8 +60,9 @@ pub(super) fn external_id(volume: &CSIVolume) -> String {
 pub(super) fn create_request(volume: &CSIVolume) -> Result<wire::CreateVolumeRequest, Error> {
     let source = |id: &String| (!id.is_empty()).then(|| wire::SourceId { id: id.clone() });
     let content = wire::ContentSource { snapshot: source(&volume.snapshot_id), volume: source(&volume.clone_id) };
-    let topologies =
-        |list: &[CSITopology]| list.iter().map(|topology| wire::Topology { segments: topology.segments.clone() }).collect();
+    let topologies = |list: &[CSITopology]| {
+        list.iter().map(|topology| wire::Topology { segments: topology.segments.clone() }).collect()
+    };
     let requirements = (volume.requested_topologies.as_ref()).map(|value| wire::TopologyRequirement {
         requisite: topologies(&value.required),
         preferred: topologies(&value.preferred),

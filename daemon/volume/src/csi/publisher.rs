@@ -219,9 +219,9 @@ impl Publisher {
         // The plugin creates the target itself: a directory, or a file for a block device.
         let parents = record.staging.iter().map(PathBuf::as_path).chain(record.target.parent());
         let parents: Vec<_> = parents.map(|path| base.join(path)).collect();
-        let directories = self.directory_lock.lock().await;
+        let directory_guard = self.directory_lock.lock().await;
         let creation = run_blocking(move || parents.iter().try_for_each(|path| create_private_dir(path))).await;
-        drop(directories);
+        drop(directory_guard);
         creation?;
 
         let staging_target_path = path_in_plugin(plugin, record.staging.as_ref());
@@ -276,7 +276,7 @@ impl Publisher {
             if is_mounted(&host_path).await? {
                 return Err(Error::StillMounted(host_path));
             }
-            let _directories = self.directory_lock.lock().await;
+            let _directory_guard = self.directory_lock.lock().await;
             // The directory of a concurrent publish is empty too, and must not be removed.
             let other_records = self.find_records(|other| other.key() != record.key());
             let paths_in_use =

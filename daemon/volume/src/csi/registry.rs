@@ -53,7 +53,7 @@ impl Plugin {
 #[derive(Debug, Default)]
 pub struct Registry {
     instances: watch::Sender<BTreeMap<String, Arc<Plugin>>>,
-    controllers: KeyedLock,
+    controller_locks: KeyedLock,
 }
 
 impl Registry {
@@ -97,6 +97,6 @@ impl Registry {
 
     /// Serialises those calls to a controller that providers cannot run concurrently.
     pub(super) async fn lock_controller(&self, id: &str) -> OwnedMutexGuard<()> {
-        self.controllers.lock(id).await
+        self.controller_locks.lock(id).await
     }
 }

@@ -23,7 +23,7 @@ const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 const MAX_OUTPUT_BYTES: u64 = 64 * 1024;
 /// A plugin's error message is truncated to this length.
 const MAX_MESSAGE_CHARS: usize = 1024;
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const PLUGIN_SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The JSON output of a plugin, for all operations.
 #[derive(Default, Deserialize)]
@@ -49,7 +49,7 @@ pub(super) async fn fingerprint_all(settings: &HostSettings) -> BTreeMap<String,
         Ok(plugins.filter_map(|entry| entry.file_name().into_string().ok()).collect())
     });
     let ids = ids.await.inspect_err(|error| tracing::error!(%error, "host volume plugins are not available"));
-    let version = async |id: String| {
+    let fingerprint_plugin = async |id: String| {
         let output = run(settings, &id, "fingerprint", Vec::new(), FINGERPRINT_TIMEOUT).await;
         match output.and_then(|stdout| parse_output(&id, "fingerprint", &stdout)) {
             Ok(output) if !output.version.is_empty() => return Some((id, output.version)),
@@ -58,7 +58,7 @@ pub(super) async fn fingerprint_all(settings: &HostSettings) -> BTreeMap<String,
         }
         None
     };
-    futures_util::future::join_all(ids.unwrap_or_default().into_iter().map(version))
+    futures_util::future::join_all(ids.unwrap_or_default().into_iter().map(fingerprint_plugin))
         .await
         .into_iter()
         .flatten()
@@ -105,7 +105,7 @@ struct ProcessGroupGuard(Option<Pid>);
 
 impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
-        let _already_gone = self.0.map(|group| killpg(group, Signal::SIGKILL));
+        let _already_exited = self.0.map(|group| killpg(group, Signal::SIGKILL));
     }
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn run(
     }
     let program = settings.plugin_dir.join(id);
     let mut command = tokio::process::Command::new(&program);
-    command.arg(operation).env_clear().env("PATH", PATH).env("DHV_OPERATION", operation).envs(variables);
+    command.arg(operation).env_clear().env("PATH", PLUGIN_SEARCH_PATH).env("DHV_OPERATION", operation).envs(variables);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let mut child = command.spawn().map_err(|error| {
         plugin_error(format!("cannot run {}: {}", program.display(), describe_spawn_error(&program, &error)))

@@ -70,7 +70,7 @@ async fn deleting_a_registered_volume_leaves_its_directory() {
 }
 
 #[tokio::test]
-async fn an_external_plugin_is_fingerprinted_and_creates_and_deletes() {
+async fn external_plugin_handles_fingerprint_create_and_delete() {
     let root = tempfile::tempdir().unwrap();
     let script = r#"p=$DHV_VOLUMES_DIR/$DHV_VOLUME_NAME; case $1 in
         fingerprint) echo '{"version": "1.2.3"}';;

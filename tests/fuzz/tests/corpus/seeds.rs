@@ -28,17 +28,17 @@ fn commands() -> Vec<(&'static str, Command)> {
         ..Job::default()
     };
     let evaluation = Evaluation { namespace: "default".into(), job_id: "j".into(), ..Evaluation::default() };
-    let register =
+    let register_node =
         Command::NodeRegister(NodeRegister { node: Arc::new(node), secret: SecretId([2; 16]), evaluations: vec![] });
-    let down =
+    let mark_node_down =
         NodeStatusSet { id: nomadd_model::NodeId([1; 16]), status: NodeStatus::Down, ..NodeStatusSet::default() };
-    let run = JobRegister { job: Arc::new(job), evaluation: Some(evaluation), ..JobRegister::default() };
-    let stop = JobDeregister { namespace: "default".into(), id: "j".into(), ..JobDeregister::default() };
+    let register_job = JobRegister { job: Arc::new(job), evaluation: Some(evaluation), ..JobRegister::default() };
+    let stop_job = JobDeregister { namespace: "default".into(), id: "j".into(), ..JobDeregister::default() };
     vec![
         ("noop", Command::Noop),
-        ("node", register),
-        ("job", Command::JobRegister(run)),
-        ("batch", Command::Batch(vec![Command::NodeStatus(down), Command::JobDeregister(stop)])),
+        ("node", register_node),
+        ("job", Command::JobRegister(register_job)),
+        ("batch", Command::Batch(vec![Command::NodeStatus(mark_node_down), Command::JobDeregister(stop_job)])),
     ]
 }
 
@@ -51,9 +51,9 @@ fn segment() -> Vec<u8> {
     bytes[48] = 5;
     let mut records: Vec<(u8, Vec<u8>)> = vec![(2, [&1_u64.to_le_bytes()[..], &[9; 16], &[1]].concat())];
     for (index, (_, command)) in commands().into_iter().enumerate() {
-        let stored = command.encode().expect("the command encodes");
+        let encoded = command.encode().expect("the command encodes");
         let head = [(index as u64).to_le_bytes(), 1_u64.to_le_bytes()].concat();
-        records.push((1, [&head[..], &[1], &1_700_000_000_000_000_000_i64.to_le_bytes(), &stored].concat()));
+        records.push((1, [&head[..], &[1], &1_700_000_000_000_000_000_i64.to_le_bytes(), &encoded].concat()));
     }
     let body: Vec<u8> = records
         .iter()
@@ -122,9 +122,9 @@ fn regenerate_wire_inputs() {
     let (packets, messages) = nomadd_gossip::sample_messages();
     // One of each length: the others differ in numbers only.
     for (target, samples) in [("gossip_packet", packets), ("gossip_message", messages)] {
-        let lengths: std::collections::BTreeMap<usize, Vec<u8>> =
+        let by_length: std::collections::BTreeMap<usize, Vec<u8>> =
             samples.into_iter().map(|bytes| (bytes.len(), bytes)).collect();
-        for (length, bytes) in lengths {
+        for (length, bytes) in by_length {
             write_input(target, &format!("of-{length}"), &bytes);
         }
     }

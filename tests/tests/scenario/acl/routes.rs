@@ -13,8 +13,7 @@ use super::{owner_policy, run_in_namespace};
 /// The minimal policy that satisfies a rule; `None` where only a management token does. A new kind of rule must be
 /// added here.
 fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
-    let policy_block =
-        |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
+    let policy_block = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
     let capability_block = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
     let namespace = |capabilities: AnyOf| capability_block("namespace \"hidden\"", json!([capabilities[0]]));
     let policy = match rule {

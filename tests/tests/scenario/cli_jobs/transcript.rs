@@ -19,9 +19,9 @@ pub struct Session<'a> {
 /// One recorded command.
 struct Recording {
     args: Vec<String>,
-    input: String,
-    out: String,
-    err: String,
+    stdin: String,
+    stdout: String,
+    stderr: String,
     code: i32,
 }
 
@@ -50,11 +50,11 @@ fn normalize(line: &str) -> String {
 /// The lines that are compared. Of a monitor only the results count, since its progress depends on timing.
 fn comparable_lines(text: &str, keys: &[&str]) -> Vec<String> {
     let lines: Vec<String> = text.lines().map(normalize).filter(|line| !line.is_empty()).collect();
-    let monitor = lines.iter().position(|line| line.starts_with("==> Monitoring")).unwrap_or(lines.len());
+    let monitor_start = lines.iter().position(|line| line.starts_with("==> Monitoring")).unwrap_or(lines.len());
     let is_final =
         |index: usize| matches!(&*lines[index], "Status = successful" | "Status = failed" | "Status = cancelled");
     let is_result = |index: usize| {
-        index < monitor
+        index < monitor_start
             || lines[index].contains("finished with")
             || is_final(index)
             || is_final(index.saturating_sub(1))
@@ -71,9 +71,9 @@ impl Recording {
     fn parse(text: &str, id: &str) -> Self {
         let (command, rest) = text.split_once('\n').unwrap();
         let (rest, code) = rest.rsplit_once("[exit ").unwrap();
-        let (rest, err) = rest.split_once("[stderr]\n").unwrap_or((rest, ""));
-        let (input, out) = rest.split_once("[stdout]\n").unwrap_or(("", rest));
-        let input = input.trim_start_matches("[stdin]\n").trim_end_matches("\n[no newline at end]\n");
+        let (rest, stderr) = rest.split_once("[stderr]\n").unwrap_or((rest, ""));
+        let (stdin, stdout) = rest.split_once("[stdout]\n").unwrap_or(("", rest));
+        let stdin = stdin.trim_start_matches("[stdin]\n").trim_end_matches("\n[no newline at end]\n");
         let mut is_quoted = false;
         let args = command.trim_start_matches("$ nomad ").split(|c| {
             is_quoted ^= c == '"';
@@ -89,25 +89,28 @@ impl Recording {
         };
         Self {
             args: args.map(substitute_id).collect(),
-            input: input.to_owned(),
-            out: out.to_owned(),
-            err: err.to_owned(),
+            stdin: stdin.to_owned(),
+            stdout: stdout.to_owned(),
+            stderr: stderr.to_owned(),
             code: code.trim_end().trim_end_matches(']').parse().unwrap(),
         }
     }
 
     /// An error must contain the recorded cause; nomadctl may append advice.
     fn compare(&self, output: &CommandOutput, keys: &[&str]) -> Result<(), String> {
-        let last =
-            self.err.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("==> View")).unwrap_or_default();
+        let last_error_line = self
+            .stderr
+            .lines()
+            .rfind(|line| !line.trim().is_empty() && !line.starts_with("==> View"))
+            .unwrap_or_default();
         // nomadctl omits this wrapper around validation errors.
-        let last = ["400", "500"]
-            .iter()
-            .fold(last.to_owned(), |line, code| line.replace(&format!("Unexpected response code: {code} ("), ""));
-        let cause = normalize(last.trim_start_matches("\t* ").trim_end_matches(')'));
+        let last_error_line = ["400", "500"].iter().fold(last_error_line.to_owned(), |line, code| {
+            line.replace(&format!("Unexpected response code: {code} ("), "")
+        });
+        let cause = normalize(last_error_line.trim_start_matches("\t* ").trim_end_matches(')'));
         let has_cause =
             keys == ["-"] || output.stderr.lines().any(|line| normalize(line).contains(&cause)) || cause.is_empty();
-        let (expected, actual) = (comparable_lines(&self.out, keys), comparable_lines(&output.stdout, keys));
+        let (expected, actual) = (comparable_lines(&self.stdout, keys), comparable_lines(&output.stdout, keys));
         if output.code == self.code && has_cause && actual == expected {
             return Ok(());
         }
@@ -149,7 +152,7 @@ impl<'a> Session<'a> {
     }
 
     async fn try_replay(&self, recording: &Recording, keys: &[&str]) -> Result<String, String> {
-        let output = self.ctl(&recording.args.iter().map(String::as_str).collect::<Vec<_>>(), &recording.input).await;
+        let output = self.ctl(&recording.args.iter().map(String::as_str).collect::<Vec<_>>(), &recording.stdin).await;
         recording.compare(&output, keys).map(|()| output.stdout)
     }
 

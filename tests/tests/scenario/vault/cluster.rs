@@ -39,48 +39,49 @@ impl Fixture {
         self.directory.path().join(name).display().to_string()
     }
 
-    fn address(&self, agent: usize) -> String {
-        self.agents[agent].address().replace("http:", if self.is_https { "https:" } else { "http:" })
+    fn address(&self, agent_index: usize) -> String {
+        self.agents[agent_index].address().replace("http:", if self.is_https { "https:" } else { "http:" })
     }
 
     /// Runs nomadctl. The flags for the connection go between `command` and `arguments`.
-    async fn ctl(&self, agent: usize, command: &str, arguments: &[&str]) -> CommandOutput {
+    async fn ctl(&self, agent_index: usize, command: &str, arguments: &[&str]) -> CommandOutput {
         let (ca, token) = (format!("-ca-cert={}", self.path("nomad-agent-ca.pem")), format!("-token={}", self.token));
         let flags = [self.is_https.then_some(&*ca), (!self.token.is_empty()).then_some(&*token)];
         let args: Vec<&str> =
             command.split(' ').chain(flags.into_iter().flatten()).chain(arguments.iter().copied()).collect();
-        ctl(&self.address(agent), &args, self.directory.path()).await
+        ctl(&self.address(agent_index), &args, self.directory.path()).await
     }
 
     /// Repeats a command until it succeeds and `accept` approves its output.
     async fn ctl_until(
         &self,
-        agent: usize,
+        agent_index: usize,
         command: &str,
         arguments: &[&str],
         accept: impl Fn(&str) -> bool,
     ) -> String {
         until(command, || async {
-            let finished = self.ctl(agent, command, arguments).await;
+            let finished = self.ctl(agent_index, command, arguments).await;
             if finished.code == 0 && accept(&finished.stdout) {
                 Ok(finished.stdout)
             } else {
-                Err((finished, self.agents[agent].log()))
+                Err((finished, self.agents[agent_index].log()))
             }
         })
         .await
     }
 
-    async fn ctl_with_retry(&self, agent: usize, command: &str, arguments: &[&str]) -> String {
-        self.ctl_until(agent, command, arguments, |_| true).await
+    async fn ctl_with_retry(&self, agent_index: usize, command: &str, arguments: &[&str]) -> String {
+        self.ctl_until(agent_index, command, arguments, |_| true).await
     }
 
     /// Waits until one agent reports a running agent as the leader, and returns the leader's index.
-    async fn until_leader(&self, agent: usize) -> usize {
+    async fn until_leader(&self, agent_index: usize) -> usize {
         let find = |out: &str| {
             self.agents.iter().position(|candidate| candidate.is_running() && out.contains(&candidate.rpc_address()))
         };
-        find(&self.ctl_until(agent, "operator api", &["/v1/status/leader"], |out| find(out).is_some()).await).unwrap()
+        find(&self.ctl_until(agent_index, "operator api", &["/v1/status/leader"], |out| find(out).is_some()).await)
+            .unwrap()
     }
 
     /// Restarts one agent at a time, with `server` added to its `server` block and `blocks` appended.
@@ -95,15 +96,15 @@ impl Fixture {
         }
     }
 
-    async fn run_job(&self, agent: usize, name: &str, text: &str) {
+    async fn run_job(&self, agent_index: usize, name: &str, text: &str) {
         std::fs::write(self.path(name), text).unwrap();
-        self.ctl_with_retry(agent, "job run", &["-detach", name]).await;
+        self.ctl_with_retry(agent_index, "job run", &["-detach", name]).await;
     }
 
     /// Waits until a job's running allocations satisfy `accept`, and returns them with their node's index.
     async fn until_running(
         &self,
-        agent: usize,
+        agent_index: usize,
         job: &str,
         accept: impl Fn(&[(usize, Value)]) -> bool,
     ) -> Vec<(usize, Value)> {
@@ -114,7 +115,9 @@ impl Fixture {
         };
         parse(
             &self
-                .ctl_until(agent, "operator api", &[&format!("/v1/job/{job}/allocations")], |out| accept(&parse(out)))
+                .ctl_until(agent_index, "operator api", &[&format!("/v1/job/{job}/allocations")], |out| {
+                    accept(&parse(out))
+                })
                 .await,
         )
     }
@@ -147,7 +150,7 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     let encrypt = format!("encrypt = {:?}\n", key.trim());
     fixture.rolling_restart(&encrypt, &tls).await;
     fixture.rolling_restart(&encrypt, &(tls + nomadd_tests::acl::ACL_ENABLED)).await;
-    assert!(fixture.ctl(0, "job status", &["steady"]).await.code(1).stderr.contains("Permission denied"));
+    assert!(fixture.ctl(0, "job status", &["steady"]).await.expect_code(1).stderr.contains("Permission denied"));
 
     // Steps 4 to 6: the management token, a policy, and a token for deployments.
     fixture.token = parse_value(&fixture.ctl_with_retry(0, "acl bootstrap", &[]).await, "Secret ID");

@@ -95,7 +95,7 @@ impl JobFileWriter {
         self.out.push('\n');
     }
     /// Adds lines, followed by an empty one, to the long form only.
-    fn long_form_line(&mut self, indent: usize, text: &str) {
+    fn long_form_block(&mut self, indent: usize, text: &str) {
         if !self.short {
             self.line(indent, text);
             self.blank_line();
@@ -117,15 +117,15 @@ pub fn job_file(workload: Workload, short: bool) -> String {
         2,
         "\"service\" runs until it is stopped, \"batch\" until its tasks exit, \"system\"\nonce on every node.",
     );
-    writer.long_form_line(2, "type = \"service\"");
+    writer.long_form_block(2, "type = \"service\"");
     writer.comment(2, "The datacenters in which the job may run; \"*\" matches all.");
-    writer.long_form_line(2, "datacenters = [\"*\"]");
+    writer.long_form_block(2, "datacenters = [\"*\"]");
     writer.comment(
         2,
         "Rolling updates: replace max_parallel allocations at a time, and continue\nwhen they have been healthy for \
          min_healthy_time.",
     );
-    writer.long_form_line(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
+    writer.long_form_block(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
     writer.comment(2, "A group is a set of tasks that run together on one node.");
     writer.line(2, &format!("group \"{group}\" {{"));
     writer.comment(4, "The number of instances. Set it to 3 and run \"nomadctl job plan\" again.");
@@ -148,7 +148,7 @@ pub fn job_file(workload: Workload, short: bool) -> String {
         "Restart a failed task up to \"attempts\" times per \"interval\". After that\nthe group is rescheduled on \
          another node.",
     );
-    writer.long_form_line(
+    writer.long_form_block(
         4,
         "restart {\n  attempts = 2\n  interval = \"30m\"\n  delay    = \"15s\"\n  mode     = \"fail\"\n}",
     );

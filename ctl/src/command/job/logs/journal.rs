@@ -29,7 +29,7 @@ const STATUS_NO_JOURNAL: u16 = 501;
 struct NodeJournal {
     node: NodeId,
     /// The node's name.
-    display_name: String,
+    node_name: String,
     lines: Lines,
     /// The next line, read ahead for merging.
     next: Option<JournalLine>,
@@ -78,7 +78,7 @@ pub async fn run(args: &Args, tail_lines: Option<usize>, resolved: &ResolvedJob,
     for open_error in &open_errors {
         eprintln!("{open_error}");
     }
-    let count = sources.len() + open_errors.len();
+    let journal_count = sources.len() + open_errors.len();
     let Backlog { last_times, dropped_lines, interrupted_streams } =
         print_backlog(args, tail_lines, &mut sources, context).await;
     if dropped_lines > 0 {
@@ -91,20 +91,22 @@ pub async fn run(args: &Args, tail_lines: Option<usize>, resolved: &ResolvedJob,
     if !args.follow || allocation_nodes.is_empty() && is_dead(resolved).await {
         return match open_errors.len() + interrupted_streams {
             0 => Ok(0),
-            failed_count => { Err(Failure::new(format!("{failed_count} of {count} journals could not be read completely"))) }
+            failed_count => {
+                Err(Failure::new(format!("{failed_count} of {journal_count} journals could not be read completely")))
+            }
         };
     }
     let mut followed_nodes = BTreeSet::new();
     let completion = follow(resolved, context, JOURNAL_DRAIN_TIMEOUT, |allocations, log_streams| {
-        for (node, display_name) in nodes_of_allocations(allocations) {
+        for (node, node_name) in nodes_of_allocations(allocations) {
             if followed_nodes.insert(node) {
                 // Resume after the node's last line by its own clock, which may differ from the local one.
                 let since = last_times.get(&node).map(|time| Time(time.0 + 1)).or(args.since);
-                let request = request(args, resolved, node, None, true);
+                let request = journal_request(args, resolved, node, None, true);
                 let formatter =
                     LineFormatter { context: context.clone(), id_length: IdLength::from_verbose(args.verbose) };
-                let follower = JournalFollower { request, display_name, since, lines: None, formatter };
-                log_streams.streams.spawn(copy_lines(follower, log_streams.printer.clone()));
+                let follower = JournalFollower { request, node_name, since, lines: None, formatter };
+                log_streams.streams.spawn(copy_lines(follower, log_streams.line_sender.clone()));
             }
         }
     });
@@ -147,13 +149,13 @@ async fn open(
     context: &Context,
 ) -> Vec<Result<NodeJournal, OpenError>> {
     let futures = nodes.iter().map(|(node, name)| {
-        let request = request(args, resolved, *node, args.since, false);
+        let request = journal_request(args, resolved, *node, args.since, false);
         NodeJournal::open(*node, name, request, context)
     });
     stream::iter(futures).buffered(MAX_CONCURRENT_NODES).collect::<Vec<_>>().await
 }
 
-fn request(args: &Args, resolved: &ResolvedJob, node: NodeId, since: Option<Time>, follow: bool) -> Request {
+fn journal_request(args: &Args, resolved: &ResolvedJob, node: NodeId, since: Option<Time>, follow: bool) -> Request {
     let mut request = Request::get("/v1/client/journal").query("node_id", node).query("job", &resolved.id);
     let kind = match (args.stdout, args.stderr) {
         (true, false) => Some("stdout".to_owned()),
@@ -205,7 +207,7 @@ async fn print_backlog(
             println!("{line}");
         }
         if let Err(reason) = source.advance().await {
-            eprintln!("{}: {reason}", source.display_name);
+            eprintln!("{}: {reason}", source.node_name);
             backlog.interrupted_streams += 1;
         }
     }
@@ -231,7 +233,7 @@ impl NodeJournal {
         let lines = opened.map_err(|error| {
             open_error(error.status() != Some(STATUS_NO_JOURNAL), failure::format_error_chain(&error))
         })?;
-        let mut source = Self { node, display_name: name.to_owned(), lines, next: None };
+        let mut source = Self { node, node_name: name.to_owned(), lines, next: None };
         source.advance().await.map_err(|reason| open_error(true, reason))?;
         Ok(source)
     }
@@ -275,7 +277,7 @@ impl LineFormatter {
 struct JournalFollower {
     /// The request without its `since` parameter.
     request: Request,
-    display_name: String,
+    node_name: String,
     since: Option<Time>,
     lines: Option<Lines>,
     formatter: LineFormatter,
@@ -283,7 +285,7 @@ struct JournalFollower {
 
 impl LineSource for JournalFollower {
     async fn next(&mut self) -> Result<Option<String>, String> {
-        let line = self.next_line().await.map_err(|reason| format!("{} ({reason})", self.display_name))?;
+        let line = self.next_line().await.map_err(|reason| format!("{} ({reason})", self.node_name))?;
         self.since = Some(Time(line.time.0 + 1));
         Ok(Some(self.formatter.format(&line)))
     }

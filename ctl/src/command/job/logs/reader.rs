@@ -85,22 +85,22 @@ impl LogReader {
 
     /// Reads the last `count` existing lines.
     async fn read_tail(&mut self, count: usize) -> Result<VecDeque<String>, ApiError> {
-        let mut buffered_lines = Tail::new(Some(count));
+        let mut tail = Tail::new(Some(count));
         self.partial_line.clear();
         if self.log.grep.is_none() {
             let (last_frame, _) = stream::read_tail(&self.client, &self.request(), count).await?;
-            buffered_lines.extend(self.consume_frame(last_frame));
+            tail.extend(self.consume_frame(last_frame));
         } else {
             // The pattern is applied locally, so the last matching lines may be anywhere in the log.
             let mut frames = self.client.frames(stream::with_origin(self.request(), false, "start", 0)).await?;
             while let Some(frame) = frames.next().await? {
-                buffered_lines.extend(self.consume_frame(frame));
+                tail.extend(self.consume_frame(frame));
             }
         }
         if !self.follow {
-            buffered_lines.extend(self.take_partial_line());
+            tail.extend(self.take_partial_line());
         }
-        Ok(buffered_lines.flush().into())
+        Ok(tail.flush().into())
     }
 
     async fn open(&self) -> Result<Frames, ApiError> {

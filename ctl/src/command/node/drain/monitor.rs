@@ -173,10 +173,10 @@ enum DrainProgress {
     Unreachable,
 }
 
-fn drain_progress(allocations: &[AllocationState], system_jobs: SystemJobs, node: NodeStatus) -> DrainProgress {
+fn drain_progress(allocations: &[AllocationState], system_jobs: SystemJobs, node_status: NodeStatus) -> DrainProgress {
     let is_drained =
         |allocation: &AllocationState| is_reported_terminal(allocation) || is_ignored(allocation, system_jobs);
-    if is_unreachable(node) && !allocations.iter().all(is_drained) {
+    if is_unreachable(node_status) && !allocations.iter().all(is_drained) {
         DrainProgress::Unreachable
     } else if allocations.iter().any(|allocation| blocks_drain(allocation, system_jobs)) {
         DrainProgress::InProgress
@@ -185,8 +185,8 @@ fn drain_progress(allocations: &[AllocationState], system_jobs: SystemJobs, node
     }
 }
 
-fn is_unreachable(node: NodeStatus) -> bool {
-    matches!(node, NodeStatus::Down | NodeStatus::Disconnected)
+fn is_unreachable(node_status: NodeStatus) -> bool {
+    matches!(node_status, NodeStatus::Down | NodeStatus::Disconnected)
 }
 
 fn node_unreachable(id: &str, status: NodeStatus) -> Failure {
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn an_unreachable_node_is_not_reported_as_drained() {
-        for (allocation, node, expected) in [
+        for (client_status, node_status, expected) in [
             ("running", NodeStatus::Ready, DrainProgress::InProgress),
             ("complete", NodeStatus::Ready, DrainProgress::Complete),
             ("lost", NodeStatus::Down, DrainProgress::Unreachable),
@@ -284,11 +284,11 @@ mod tests {
             ("unknown", NodeStatus::Disconnected, DrainProgress::Unreachable),
             ("unknown", NodeStatus::Ready, DrainProgress::InProgress),
         ] {
-            let state = parse_state(&format!(r#"{{"ID":"a","ClientStatus":"{allocation}"}}"#));
+            let state = parse_state(&format!(r#"{{"ID":"a","ClientStatus":"{client_status}"}}"#));
             assert_eq!(
-                drain_progress(&[state], SystemJobs::WaitFor, node),
+                drain_progress(&[state], SystemJobs::WaitFor, node_status),
                 expected,
-                "{allocation} on a node that is {node}"
+                "{client_status} on a node that is {node_status}"
             );
         }
     }

@@ -126,12 +126,12 @@ fn format_events(view: &NodeView, verbose: bool) -> String {
 /// Returns the resources available to allocations: CPU in MHz, and memory and disk in bytes.
 fn capacity(view: &NodeView) -> (i64, u64, u64) {
     let (total, reserved) = (&view.node.node_resources, &view.node.reserved_resources);
-    let megabytes =
+    let available_bytes =
         |total: i64, reserved: u64| u64::try_from(total).unwrap_or_default().saturating_sub(reserved) * MEGABYTE;
     (
         total.cpu.cpu_shares.saturating_sub(i64::try_from(reserved.cpu.cpu_shares).unwrap_or_default()),
-        megabytes(total.memory.memory_mb, reserved.memory.memory_mb),
-        megabytes(total.disk.disk_mb, reserved.disk.disk_mb),
+        available_bytes(total.memory.memory_mb, reserved.memory.memory_mb),
+        available_bytes(total.disk.disk_mb, reserved.disk.disk_mb),
     )
 }
 

@@ -56,7 +56,7 @@ const CLUSTER_ENDPOINTS: &[(&str, &str)] = &[
 
 /// An agent: the query parameter that selects it, and its directory in the archive.
 struct Agent<'a> {
-    parameter: &'static str,
+    query_key: &'static str,
     name: &'a str,
     directory: String,
 }
@@ -100,12 +100,12 @@ impl Capture {
     pub(super) async fn capture_all(&self, targets: &Targets, options: &CaptureOptions, start: Instant) {
         let deadline = start + options.duration;
         let servers = targets.selected_servers.iter().map(|name| Agent {
-            parameter: "server_id",
+            query_key: "server_id",
             name,
             directory: format!("server/{}", path_component(name)),
         });
         let nodes = targets.selected_nodes.iter().map(|node| Agent {
-            parameter: "node_id",
+            query_key: "node_id",
             name: &node.id,
             directory: format!("client/{}", path_component(&node.id)),
         });
@@ -145,12 +145,12 @@ impl Capture {
             return Err(write_error);
         }
         let failures = self.failed_requests.into_inner();
-        let (failure_count, files) = (failures.len(), self.file_count.get());
-        index["Files"] = files.into();
+        let (failure_count, file_count) = (failures.len(), self.file_count.get());
+        index["Files"] = file_count.into();
         index["Masked"] = self.masked_count.get().into();
         index["Missing"] = failures.into();
         self.directory.write("index.json", pretty_json(&index).as_bytes())?;
-        Ok((self.directory, failure_count, files))
+        Ok((self.directory, failure_count, file_count))
     }
 
     async fn capture_cluster(&self) {
@@ -162,13 +162,13 @@ impl Capture {
 
     /// Captures the agent data that rarely changes.
     async fn capture_agent_info(&self, agent: &Agent<'_>) {
-        let Agent { parameter, name, directory } = agent;
-        let agent_query = [(*parameter, *name)];
+        let Agent { query_key, name, directory } = agent;
+        let agent_query = [(*query_key, *name)];
         for endpoint in ["self", "host", "health"] {
             self.fetch(&format!("{directory}/agent-{endpoint}.json"), &format!("/v1/agent/{endpoint}"), &agent_query)
                 .await;
         }
-        if *parameter == "server_id" {
+        if *query_key == "server_id" {
             for endpoint in ["members", "schedulers"] {
                 self.fetch(
                     &format!("{directory}/agent-{endpoint}.json"),
@@ -198,7 +198,7 @@ impl Capture {
         let request = Request::get("/v1/jobs")
             .query("namespace", &self.namespace)
             .query("per_page", MAX_JOBS + 1)
-            .query("stale", self.stale());
+            .query("stale", self.stale_query_value());
         // The first interval already records a failure to list the jobs.
         let Ok(Ok(response)) = tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await else {
             return;
@@ -239,13 +239,13 @@ impl Capture {
             self.fetch(&format!("{directory}/autopilot-health.json"), "/v1/operator/autopilot/health", &[]).await;
             self.fetch(&format!("{directory}/raft-configuration.json"), "/v1/operator/raft/configuration", &[]).await;
             for_each_concurrent(agents, async |agent: &Agent<'_>| {
-                let agent_query = [(agent.parameter, agent.name)];
+                let agent_query = [(agent.query_key, agent.name)];
                 let agent_directory = format!("{directory}/{}", agent.directory);
                 self.fetch(&format!("{agent_directory}/metrics.json"), "/v1/metrics", &agent_query).await;
                 self.fetch(&format!("{agent_directory}/tasks.json"), "/v1/agent/tasks", &agent_query).await;
                 // This response has the Raft, gossip and client counters.
                 self.fetch(&format!("{agent_directory}/agent-self.json"), "/v1/agent/self", &agent_query).await;
-                if agent.parameter == "node_id" {
+                if agent.query_key == "node_id" {
                     self.fetch(&format!("{agent_directory}/stats.json"), "/v1/client/stats", &agent_query).await;
                 }
             })
@@ -258,8 +258,8 @@ impl Capture {
         let request = Request::get("/v1/agent/monitor")
             .query("plain", "true")
             .query("log_level", level)
-            .query(agent.parameter, agent.name);
-        let request_line = format!("GET /v1/agent/monitor?{}={}", agent.parameter, agent.name);
+            .query(agent.query_key, agent.name);
+        let request_line = format!("GET /v1/agent/monitor?{}={}", agent.query_key, agent.name);
         self.save_stream(&format!("{}/monitor.log", agent.directory), &request_line, request, deadline, |line| {
             let (masked_line, count) = mask::mask_text(&line).unwrap_or((line, 0));
             Some((masked_line, count))
@@ -299,13 +299,13 @@ impl Capture {
             Err(error) => return self.record_write_error(error),
         };
         self.file_count.set(self.file_count.get() + 1);
-        let (mut bytes_written, mut masked) = (0, 0);
+        let (mut bytes_written, mut masked_count) = (0, 0);
         let copy_lines = async {
             let mut lines = self.client.lines(request).await.map_err(|error| format_error_chain(&error))?;
             while let Some(line) = lines.next().await.map_err(|error| format_error_chain(&error))? {
                 let Some((line, count)) = mask_line(line) else { continue };
                 let line = format!("{}\n", self.mask_token(line));
-                (bytes_written, masked) = (bytes_written + line.len(), masked + count);
+                (bytes_written, masked_count) = (bytes_written + line.len(), masked_count + count);
                 out.write_all(line.as_bytes()).map_err(|error| format_error_chain(&error))?;
                 if bytes_written > MAX_LOG_BYTES {
                     return Err(format!("only the first {} MiB are captured", MAX_LOG_BYTES >> 20));
@@ -316,16 +316,16 @@ impl Capture {
         if let Ok(Err(reason)) = tokio::time::timeout_at(deadline, copy_lines).await {
             self.record_failed_request(file, request_line, &reason);
         }
-        self.masked_count.set(self.masked_count.get() + masked);
+        self.masked_count.set(self.masked_count.get() + masked_count);
     }
 
-    fn stale(&self) -> &'static str {
+    fn stale_query_value(&self) -> &'static str {
         if self.stale { "true" } else { "" }
     }
 
     /// Sends one request and saves the response.
     async fn fetch(&self, file: &str, path: &str, parameters: &[(&str, &str)]) {
-        let mut request = Request::get(path).query("stale", self.stale());
+        let mut request = Request::get(path).query("stale", self.stale_query_value());
         for (name, value) in parameters {
             request = request.query(name, value);
         }
@@ -333,7 +333,8 @@ impl Capture {
             Ok(Ok(response)) => self.save_json(file, response.value),
             Ok(Err(error)) if let Some(health) = unhealthy_report(&error) => self.save_json(file, health),
             result => {
-                let query_pairs: Vec<String> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                let query_pairs: Vec<String> =
+                    parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 let request_line =
                     format!("GET {path}{}{}", if query_pairs.is_empty() { "" } else { "?" }, query_pairs.join("&"));
                 self.record_failed_request(
@@ -347,19 +348,19 @@ impl Capture {
 
     /// Fetches a list page by page and saves it.
     async fn fetch_list(&self, file: &str, path: &str, namespace: &str) {
-        let (mut entries, mut token) = (Vec::new(), String::new());
+        let (mut entries, mut next_token) = (Vec::new(), String::new());
         for _ in 0..MAX_PAGES {
             let request = Request::get(path)
                 .query("namespace", namespace)
-                .query("stale", self.stale())
+                .query("stale", self.stale_query_value())
                 .query("per_page", PAGE_SIZE)
-                .query("next_token", &token);
+                .query("next_token", &next_token);
             match tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await {
                 Ok(Ok(mut response)) => {
                     if let Some(items) = response.value.as_array_mut() {
                         entries.append(items);
                     }
-                    token = response.meta.next_token;
+                    next_token = response.meta.next_token;
                 }
                 result => {
                     return self.record_failed_request(
@@ -369,11 +370,11 @@ impl Capture {
                     );
                 }
             }
-            if token.is_empty() {
+            if next_token.is_empty() {
                 break;
             }
         }
-        if !token.is_empty() {
+        if !next_token.is_empty() {
             self.record_failed_request(
                 file,
                 &format!("GET {path}"),

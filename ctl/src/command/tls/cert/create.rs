@@ -78,8 +78,7 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
     // Agents always verify a name that ends in "nomad", whatever the domain. The name has only the certificate's own
     // region, so the certificate is not valid in another.
     let agent_name = format!("{role}.{region}.nomad");
-    let mut dns_names: Vec<String> =
-        args.additional_dnsname.iter().map(|name| name.trim().to_owned()).collect();
+    let mut dns_names: Vec<String> = args.additional_dnsname.iter().map(|name| name.trim().to_owned()).collect();
     dns_names.retain(|name| !name.is_empty());
     let common_name = format!("{role}.{region}.{domain}");
     dns_names.push(common_name.clone());

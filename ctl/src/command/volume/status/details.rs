@@ -45,11 +45,11 @@ pub fn format_host_volume(volume: &HostVolume, options: Options, context: &Conte
         .with("Host Path", &volume.host_path);
     let modes =
         volume.requested_capabilities.iter().map(|capability| [&capability.access_mode, &capability.attachment_mode]);
-    let section_list = vec![
+    let sections = vec![
         ("Capabilities", capabilities_table(modes)),
         ("Allocations", allocations::sorted_table(&volume.allocations, options.verbose, text::now())),
     ];
-    format_sections(summary, section_list, options, context)
+    format_sections(summary, sections, options, context)
 }
 
 pub fn format_csi_volume(volume: &CSIVolume, options: Options, context: &Context) -> String {
@@ -73,18 +73,18 @@ pub fn format_csi_volume(volume: &CSIVolume, options: Options, context: &Context
     if volume.force_detach_after.0 > 0 {
         summary.add("Force Detach After", volume.force_detach_after);
     }
-    let mut section_list = Vec::new();
+    let mut sections = Vec::new();
     if !volume.topologies.is_empty() {
-        section_list.push(("Topologies", topologies_table(volume)));
+        sections.push(("Topologies", topologies_table(volume)));
     }
     let modes =
         volume.requested_capabilities.iter().map(|capability| [&capability.access_mode, &capability.attachment_mode]);
-    section_list.push(("Capabilities", capabilities_table(modes)));
+    sections.push(("Capabilities", capabilities_table(modes)));
     if !volume.claims.is_empty() {
-        section_list.push(("Claims", claims_table(volume, IdLength::from_verbose(options.verbose))));
+        sections.push(("Claims", claims_table(volume, IdLength::from_verbose(options.verbose))));
     }
-    section_list.push(("Allocations", allocations::sorted_table(&volume.allocations, options.verbose, text::now())));
-    format_sections(summary, section_list, options, context)
+    sections.push(("Allocations", allocations::sorted_table(&volume.allocations, options.verbose, text::now())));
+    format_sections(summary, sections, options, context)
 }
 
 fn mount_options(volume: &CSIVolume) -> String {

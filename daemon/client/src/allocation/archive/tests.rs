@@ -98,13 +98,16 @@ fn a_file_deleted_during_packing_fails_the_stream() {
         let data_dir = new_directory(&test_dir, name).join("alloc/data");
         fs::create_dir_all(&data_dir).unwrap();
         for file in ["a", "b"] {
-            fs::write(data_dir.join(file), file).unwrap(); } data_dir };
+            fs::write(data_dir.join(file), file).unwrap();
+        }
+        data_dir
+    };
     let (removed_directory, removed_files) = (create_data_dir("whole"), create_data_dir("parts"));
     let writer = InterferingWriter(HEADER, Some(|| fs::remove_dir_all(&removed_directory).unwrap()));
     assert!(pack(&test_dir.path().join("whole"), &tasks(), writer).is_err());
     // The first file is already open by then.
-    let interference = || ["a", "b"].into_iter().for_each(|file| fs::remove_file(removed_files.join(file)).unwrap());
-    let writer = InterferingWriter(2 * HEADER, Some(interference));
+    let remove_files = || ["a", "b"].into_iter().for_each(|file| fs::remove_file(removed_files.join(file)).unwrap());
+    let writer = InterferingWriter(2 * HEADER, Some(remove_files));
     assert!(pack(&test_dir.path().join("parts"), &tasks(), writer).is_err());
 }
 
@@ -166,6 +169,6 @@ fn setuid_bits_are_dropped_and_an_endless_stream_is_rejected() {
     unpack(bytes.as_slice(), &new, &tasks(), 1 << 20).unwrap();
     assert_eq!(fs::metadata(new.join("alloc/data/tool")).unwrap().permissions().mode() & 0o7777, 0o755);
     let endless = bytes[..1024].chain(io::repeat(0));
-    let error = unpack(endless, &new_directory(&test_dir, "endless"), &tasks(), 1 << 20);
-    assert!(error.is_err());
+    let result = unpack(endless, &new_directory(&test_dir, "endless"), &tasks(), 1 << 20);
+    assert!(result.is_err());
 }

@@ -31,15 +31,15 @@ impl AllocRunner {
         }
         let results = self.adopt_all(progress).await;
         if self.machine.is_suspended()
-            && results.iter().any(|(.., adopted)| matches!(adopted, AdoptOutcome::Running(_)))
+            && results.iter().any(|(.., outcome)| matches!(outcome, AdoptOutcome::Running(_)))
         {
             // It resumed after the boot but that was not persisted, so it is not suspended.
             self.machine.cancel_suspension();
             let _cancelled = self.prerun(AllocOrigin::Restored).await;
         }
         let mut inputs = Vec::new();
-        for (name, stored, adopted) in results {
-            self.queue_adoption_inputs(name.clone(), stored, adopted, &mut inputs);
+        for (name, stored, outcome) in results {
+            self.queue_adoption_inputs(name.clone(), stored, outcome, &mut inputs);
         }
         self.apply_adopted(inputs);
     }
@@ -55,12 +55,12 @@ impl AllocRunner {
             if !may_have_process(stored.phase, has_executor) || !self.machine.tasks().contains_key(name) {
                 continue;
             }
-            let adopted = if driver::is_in_process(&self.assigned, name) {
+            let outcome = if driver::is_in_process(&self.assigned, name) {
                 Some(self.resume_in_process(name, stored).await)
             } else {
                 self.adopt_or_kill(name, stored).await
             };
-            results.extend(adopted.map(|adopted| (name, stored, adopted)));
+            results.extend(outcome.map(|outcome| (name, stored, outcome)));
         }
         results
     }
@@ -132,10 +132,10 @@ impl AllocRunner {
         &mut self,
         name: Text,
         stored: &StoredTask,
-        adopted: AdoptOutcome,
+        outcome: AdoptOutcome,
         inputs: &mut Vec<(Text, TaskInput)>,
     ) {
-        match adopted {
+        match outcome {
             AdoptOutcome::Running(handle) => {
                 let started_at = handle.started_at();
                 let running = RunningTask { handle: handle.clone(), usage: None };

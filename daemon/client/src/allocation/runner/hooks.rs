@@ -136,14 +136,14 @@ impl AllocRunner {
     }
 
     /// Shuts down the task runners, then runs the `postrun` hooks in reverse order.
-    pub(super) async fn postrun(&mut self, end_reason: PostrunReason) {
+    pub(super) async fn postrun(&mut self, reason: PostrunReason) {
         for control in std::mem::take(&mut self.task_runners).into_values() {
             self.await_cleanup(control.shut_down()).await;
         }
         self.context.node.set_active(self.shared.id, false);
         for (mut hook, alloc) in std::mem::take(&mut self.hooks.entries).into_iter().rev() {
             let is_cancellable = hook.is_cancellable();
-            let call = hook.postrun(&alloc, end_reason);
+            let call = hook.postrun(&alloc, reason);
             if is_cancellable { self.await_cleanup(call).await } else { call.await }
         }
     }

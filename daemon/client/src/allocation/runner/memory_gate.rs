@@ -48,10 +48,10 @@ impl MemoryGate {
     }
 
     fn has_enough_memory(&self) -> bool {
-        let active_allocs: BTreeMap<AllocationId, i64> =
+        let memory_by_alloc: BTreeMap<AllocationId, i64> =
             self.active_allocs().map(|(alloc, memory_mb)| (alloc.id, *memory_mb)).collect();
         self.active_allocs().fold(0i64, |sum, (alloc, memory_mb)| {
-            sum.saturating_add(additional_memory(alloc, *memory_mb, &active_allocs))
+            sum.saturating_add(additional_memory(alloc, *memory_mb, &memory_by_alloc))
         }) <= self.available_mb
     }
 
@@ -63,7 +63,7 @@ impl MemoryGate {
 
 /// The memory that an allocation needs in addition to the active ones. One that has not started reuses the memory of
 /// its predecessors, and needs none if it was stopped.
-fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, active_allocs: &BTreeMap<AllocationId, i64>) -> i64 {
+fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, memory_by_alloc: &BTreeMap<AllocationId, i64>) -> i64 {
     let view = alloc.lock();
     let assignment = &view.assigned.allocation;
     if view.has_directories {
@@ -73,8 +73,9 @@ fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, active_allocs: &BTreeM
         return 0;
     }
     let replaced_ids = assignment.preempted_allocations.iter().chain([&assignment.previous_allocation]);
-    let freed_mb =
-        replaced_ids.filter_map(|id| active_allocs.get(id)).fold(0i64, |sum, memory_mb| sum.saturating_add(*memory_mb));
+    let freed_mb = replaced_ids
+        .filter_map(|id| memory_by_alloc.get(id))
+        .fold(0i64, |sum, memory_mb| sum.saturating_add(*memory_mb));
     memory_mb.saturating_sub(freed_mb).max(0)
 }
 
@@ -90,13 +91,13 @@ fn is_stopping(alloc: &SharedAlloc) -> bool {
 fn total_memory_mb(resources: &AllocatedResources) -> i64 {
     let [mut sidecars, mut prestart, mut main, mut poststop] = [0i64; 4];
     for (name, task) in &resources.tasks {
-        let phase = match resources.task_lifecycles.get(name).and_then(Option::as_ref) {
-            Some(hook) if hook.hook == "prestart" && hook.sidecar => &mut sidecars,
-            Some(hook) if hook.hook == "prestart" => &mut prestart,
-            Some(hook) if hook.hook == "poststop" => &mut poststop,
+        let phase_mb = match resources.task_lifecycles.get(name).and_then(Option::as_ref) {
+            Some(lifecycle) if lifecycle.hook == "prestart" && lifecycle.sidecar => &mut sidecars,
+            Some(lifecycle) if lifecycle.hook == "prestart" => &mut prestart,
+            Some(lifecycle) if lifecycle.hook == "poststop" => &mut poststop,
             _ => &mut main,
         };
-        *phase = phase.saturating_add(task.memory.memory_mb.max(0));
+        *phase_mb = phase_mb.saturating_add(task.memory.memory_mb.max(0));
     }
     prestart.max(main).max(poststop).saturating_add(sidecars)
 }
@@ -162,15 +163,15 @@ mod tests {
         let (evicted, evicted_inbox) = existing_alloc(2, 400, DesiredStatus::Evict);
         let (failed, failed_inbox) = existing_alloc(3, 300, DesiredStatus::Run);
         failed.lock().client_state.client_status = ClientStatus::Failed;
-        let others = [running, evicted, failed];
+        let existing = [running, evicted, failed];
         let new = resources(&[("t", 200)]);
         assert!(
-            MemoryGate::if_needed(&node(1300), &new, others.iter()).is_none(),
+            MemoryGate::if_needed(&node(1300), &new, existing.iter()).is_none(),
             "the node should have enough memory for all allocations"
         );
 
-        let gate = MemoryGate::if_needed(&node(1000), &new, others.iter()).unwrap();
-        let small_node_gate = MemoryGate::if_needed(&node(500), &new, others.iter()).unwrap();
+        let gate = MemoryGate::if_needed(&node(1000), &new, existing.iter()).unwrap();
+        let small_node_gate = MemoryGate::if_needed(&node(500), &new, existing.iter()).unwrap();
         let stopping = |gate: &MemoryGate| gate.stopping_allocs().iter().map(|alloc| alloc.id.0[0]).collect::<Vec<_>>();
         assert_eq!(stopping(&gate), [2, 3]);
         drop(failed_inbox);
@@ -189,10 +190,10 @@ mod tests {
         node.node_resources.memory.memory_mb = 1000;
         let (old, _old_inbox) = existing_alloc(1, 400, DesiredStatus::Stop);
         let (next, _next_inbox) = existing_alloc(2, 400, DesiredStatus::Run);
-        let others = [old, Arc::clone(&next)];
+        let existing = [old, Arc::clone(&next)];
         let new = resources(&[("t", 300)]);
         assert!(
-            MemoryGate::if_needed(&node, &new, others.iter()).is_some(),
+            MemoryGate::if_needed(&node, &new, existing.iter()).is_some(),
             "two running allocations should each count their memory"
         );
         {
@@ -200,7 +201,7 @@ mod tests {
             view.has_directories = false;
             Arc::make_mut(&mut view.assigned).allocation.previous_allocation = AllocationId([1; 16]);
         }
-        assert!(MemoryGate::if_needed(&node, &new, others.iter()).is_none());
+        assert!(MemoryGate::if_needed(&node, &new, existing.iter()).is_none());
     }
 
     #[test]

@@ -178,8 +178,8 @@ fn restored_task_handles_adoption_and_process_loss() {
 #[test]
 fn oom_kill_is_reported_in_the_exit_event() {
     let mut task = running_task(rules());
-    let out_of_memory = TaskExit { code: 137, signal: 9, out_of_memory: true, ..TaskExit::default() };
-    task.handle(TaskInput::Exited(out_of_memory), time_at(1), 0);
+    let oom_exit = TaskExit { code: 137, signal: 9, out_of_memory: true, ..TaskExit::default() };
+    task.handle(TaskInput::Exited(oom_exit), time_at(1), 0);
     assert_eq!(messages(&task)[3], "Exit Code: 137, Signal: 9, Exit Message: \"OOM Killed\"");
 }
 

@@ -41,16 +41,17 @@ pub async fn start(
     attempt: Attempt,
 ) -> Result<(Handle, Vec<String>), StartFailure> {
     let assigned = shared.assigned();
-    let mut notes = std::mem::take(&mut start.notes);
+    let mut warnings = std::mem::take(&mut start.warnings);
     let task = task_context(context, shared, name, start, attempt.restarts)?;
     if let Some(kill_timeout) = find_task(&assigned, name).map(|task| task.kill_timeout)
         && kill_timeout > context.config.max_kill_timeout
     {
         let limit = context.config.max_kill_timeout;
-        notes.push(format!("kill_timeout {kill_timeout} is capped at {limit} by this node's client.max_kill_timeout"));
+        warnings
+            .push(format!("kill_timeout {kill_timeout} is capped at {limit} by this node's client.max_kill_timeout"));
     }
     let (pool_context, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
-    notes.extend(context.drivers.warnings(&driver, &task));
+    warnings.extend(context.drivers.warnings(&driver, &task));
     let (directory, task_name) = (shared.directory.clone(), name.clone());
     let prepared = context.start_pool.run(move || {
         let launch = pool_context.drivers.prepare(&driver, task)?;
@@ -69,7 +70,7 @@ pub async fn start(
     // This comes after the driver's preparation, because its configuration may add limits.
     if let Launch::Process(process) | Launch::VirtualMachine(process) | Launch::Container(process, _) = &mut launch {
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
-        notes.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
+        warnings.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
     }
     // A container joins the namespace by itself.
     if let Launch::Process(process) | Launch::VirtualMachine(process) = &mut launch
@@ -79,9 +80,9 @@ pub async fn start(
             network::current_attachment(context, &assigned).and_then(|alloc_network| alloc_network.namespace.clone());
     }
     match (launch, attempt.resumed_from) {
-        (Launch::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), notes)),
+        (Launch::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), warnings)),
         (launch, _) => match launch.start(&*context.supervisor, &context.runtime).await {
-            Ok(handle) => Ok((handle, notes)),
+            Ok(handle) => Ok((handle, warnings)),
             Err(error) => {
                 destroy_task(context, &assigned, name).await;
                 let recoverability =
@@ -106,7 +107,7 @@ fn task_context(
     let environment = task_env::for_task(context, shared, name).ok_or_else(missing_task)?;
     let resources = &assigned.allocation.allocated_resources.tasks;
     let shares = resources.values().map(cpu_shares).sum();
-    let TaskStart { mounts, network, image, origin: _, notes: _ } = start;
+    let TaskStart { mounts, network, image, origin: _, warnings: _ } = start;
     Ok(TaskContext {
         id: handle_id(&assigned, name),
         labels: Labels {

@@ -70,10 +70,10 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> TaskExit 
                      unresponsive disk; the task stops when they exit or the host reboots"
                         .to_owned()
                 });
-                let log_loss_message = conditions.log_loss;
-                let loss_message = (log_loss_message != previous.log_loss).then(|| {
+                let log_loss = conditions.log_loss;
+                let loss_message = (log_loss != previous.log_loss).then(|| {
                     format!(
-                        "{log_loss_message} of output could not be written to the log files so far: the disk is full, or the \
+                        "{log_loss} of output could not be written to the log files so far: the disk is full, or the \
                          log directory is missing"
                     )
                 });

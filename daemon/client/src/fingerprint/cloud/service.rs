@@ -50,9 +50,9 @@ pub(super) async fn query(cloud: Cloud, service: SocketAddr) -> Result<Value, Qu
 
 /// AWS has one path per value, and requires a token unless the instance allows IMDSv1.
 async fn query_aws(service: SocketAddr) -> Result<Value, QueryError> {
-    let lifetime = Some(("x-aws-ec2-metadata-token-ttl-seconds", "60"));
+    let ttl_header = Some(("x-aws-ec2-metadata-token-ttl-seconds", "60"));
     // Like the AWS SDKs, fall back to requests without a token.
-    let token = fetch(service, Method::PUT, "/latest/api/token", lifetime).await.ok().flatten();
+    let token = fetch(service, Method::PUT, "/latest/api/token", ttl_header).await.ok().flatten();
     let header = token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token));
     let mut metadata = Map::new();
     for &(_, key) in attributes::AWS {

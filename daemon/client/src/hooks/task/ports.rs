@@ -50,10 +50,10 @@ impl TaskHook for PortsHook {
         match context.start_pool.run(probe).await {
             // A sibling task may have bound the port, since a process started through `su` or `docker run` cannot be
             // traced to its allocation.
-            Ok((Some(port_conflict), _)) if !task.alloc().has_running_tasks() => {
-                return Err(StartFailure::recoverable(port_conflict));
+            Ok((Some(tcp_conflict), _)) if !task.alloc().has_running_tasks() => {
+                return Err(StartFailure::recoverable(tcp_conflict));
             }
-            Ok((_, note)) => start.notes.extend(note),
+            Ok((_, udp_warning)) => start.warnings.extend(udp_warning),
             Err(_shutting_down) => {}
         }
         Ok(())

@@ -76,9 +76,12 @@ impl SecretsHook {
                 let alloc_namespace = task.alloc().assigned().allocation.namespace.clone();
                 let namespace =
                     setting("namespace").filter(|name| !name.is_empty()).map_or(alloc_namespace, Into::into);
-                let missing = format!("waiting for the variable {path:?} in namespace {:?}", namespace.as_str());
+                let missing_message =
+                    format!("waiting for the variable {path:?} in namespace {:?}", namespace.as_str());
                 let key = DataKey::Variable { namespace, path: path.into() };
-                Ok(self.read_variable(task, key, |denial| error_message(denial.as_deref().unwrap_or(&missing))).await)
+                Ok(self
+                    .read_variable(task, key, |denial| error_message(denial.as_deref().unwrap_or(&missing_message)))
+                    .await)
             }
             ("vault", Some(session)) => {
                 let query = SecretQuery { operation: SecretOperation::Read, path, data: Redacted::default() };

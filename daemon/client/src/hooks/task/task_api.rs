@@ -55,7 +55,7 @@ impl TaskHook for TaskApiHook {
         match bound.and_then(UnixListener::from_std) {
             Ok(listener) => self.server = Some(task.alloc().spawn(serve(Arc::clone(&self.context), listener))),
             Err(error) if start.origin == TaskOrigin::Start => {
-                start.notes.push(format!("The task has no Task API: cannot create secrets/{SOCKET}: {error}"));
+                start.warnings.push(format!("The task has no Task API: cannot create secrets/{SOCKET}: {error}"));
             }
             Err(error) => tracing::warn!(%error, id = %task.alloc().id(), "cannot create the socket of the Task API"),
         }
@@ -84,8 +84,8 @@ fn bind(directory: &Path) -> io::Result<std::os::unix::net::UnixListener> {
 
 /// Serves connections until it is cancelled, which closes them. They wait in the backlog until the agent's API exists.
 async fn serve(context: Arc<Context>, listener: UnixListener) {
-    let mut handlers = context.task_api.subscribe();
-    let Some(handler) = handlers.wait_for(Option::is_some).await.ok().and_then(|handler| handler.clone()) else {
+    let mut handler_rx = context.task_api.subscribe();
+    let Some(handler) = handler_rx.wait_for(Option::is_some).await.ok().and_then(|handler| handler.clone()) else {
         return;
     };
     let mut connections = FuturesUnordered::new();

@@ -47,6 +47,6 @@ impl TaskHook for ValidateHook {
         let resources = assigned.allocation.allocated_resources.tasks.get(task.name());
         resources
             .and_then(|task_resources| missing_cores_error(task_resources, &self.0.node()))
-            .map_or(Ok(()), |lost_cores_message| Err(StartFailure::fatal(lost_cores_message)))
+            .map_or(Ok(()), |error| Err(StartFailure::fatal(error)))
     }
 }

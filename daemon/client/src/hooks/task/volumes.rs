@@ -77,7 +77,7 @@ fn resolve_mounts(
     task: &Task,
     group: &TaskGroup,
     alloc_name: &str,
-    host: &BTreeMap<String, HostVolumeInfo>,
+    host_volumes: &BTreeMap<String, HostVolumeInfo>,
     csi: &BTreeMap<String, MountedVolume>,
     environment: &Environment,
 ) -> Result<Vec<TaskVolume>, StartFailure> {
@@ -90,7 +90,7 @@ fn resolve_mounts(
             let unmounted = || fatal(format!("volume {volume:?}: the CSI volume {source:?} is no longer mounted"));
             csi.get(volume).cloned().ok_or_else(unmounted)?
         } else {
-            let resolved = host.get(&source).ok_or_else(|| {
+            let resolved = host_volumes.get(&source).ok_or_else(|| {
                 StartFailure::recoverable(format!(
                     "volume {volume:?}: this node offers no host_volume {source:?}: it is not configured, its path \
                      is missing, or its file system does not respond; see the agent's log"

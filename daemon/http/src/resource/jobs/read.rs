@@ -61,14 +61,14 @@ pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let key = JobKey::new(&namespace, &Text::from(id));
     let keys = [WatchKey::Job(key.clone()), WatchKey::JobAllocations(key)];
     let (meta, found) = blocking::query(app, &req, &keys, |state| {
-        let latest = state.scaling_events(&namespace, id).filter_map(|(_, events)| events.first());
-        let changes = state
+        let latest_events = state.scaling_events(&namespace, id).filter_map(|(_, events)| events.first());
+        let modify_indexes = state
             .allocations_by_job(&namespace, id)
             .map(|allocation| allocation.modify_index)
-            .chain(latest.map(|event| event.create_index));
+            .chain(latest_events.map(|event| event.create_index));
         let index = state
             .job(&namespace, id)
-            .map_or_else(|| state.table_index(Table::Jobs), |job| changes.fold(job.modify_index, u64::max));
+            .map_or_else(|| state.table_index(Table::Jobs), |job| modify_indexes.fold(job.modify_index, u64::max));
         Ok((index, nomadd_server::jobs::scale_status(state, &namespace, id)))
     })
     .await?;
@@ -79,59 +79,59 @@ pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let (namespace, all, parts) = (req.namespace(), req.flag("all")?, requested_parts(&req)?);
-    let (meta, page) =
+    let (meta, stubs) =
         blocking::query(app, &req, &[WatchKey::JobAllocations(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let create_index = state.job(&namespace, id).map(|job| job.create_index);
-            let page: Vec<_> = state
+            let stubs: Vec<_> = state
                 .allocations_by_job(&namespace, id)
                 .filter(|allocation| {
                     all || create_index.is_none_or(|create_index| allocation.job_create_index == create_index)
                 })
                 .map(|allocation| view::allocation_stub(state, allocation, parts))
                 .collect();
-            let index = page.iter().map(|allocation| allocation.modify_index).max();
-            Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), page))
+            let index = stubs.iter().map(|allocation| allocation.modify_index).max();
+            Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
         })
         .await?;
-    response::for_read(&req, &meta, &page)
+    response::for_read(&req, &meta, &stubs)
 }
 
 /// `GET /v1/job/ID/evaluations`: the newest first.
 pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
-    let (meta, page) =
+    let (meta, evaluations) =
         blocking::query(app, &req, &[WatchKey::JobEvaluations(JobKey::new(&namespace, &Text::from(id)))], |state| {
-            let mut page: Vec<Evaluation> =
+            let mut evaluations: Vec<Evaluation> =
                 state.evaluations_by_job(&namespace, id).map(|evaluation| Evaluation::clone(evaluation)).collect();
-            page.sort_by_key(|evaluation| std::cmp::Reverse(evaluation.create_index));
-            let index = page.iter().map(|evaluation| evaluation.modify_index).max();
-            Ok((index.unwrap_or_else(|| state.table_index(Table::Evaluations)), page))
+            evaluations.sort_by_key(|evaluation| std::cmp::Reverse(evaluation.create_index));
+            let index = evaluations.iter().map(|evaluation| evaluation.modify_index).max();
+            Ok((index.unwrap_or_else(|| state.table_index(Table::Evaluations)), evaluations))
         })
         .await?;
-    response::for_read(&req, &meta, &page)
+    response::for_read(&req, &meta, &evaluations)
 }
 
 /// `GET /v1/job/ID/deployments`.
 pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let (namespace, all) = (req.namespace(), req.flag("all")?);
-    let (meta, page) =
+    let (meta, deployments) =
         blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let create_index = state.job(&namespace, id).map(|job| job.create_index);
-            let mut page: Vec<Deployment> = state
+            let mut deployments: Vec<Deployment> = state
                 .deployments_by_job(&namespace, id)
                 .filter(|deployment| {
                     all || create_index.is_none_or(|create_index| deployment.job_create_index == create_index)
                 })
                 .map(|deployment| Deployment::clone(deployment))
                 .collect();
-            page.sort_by_key(|deployment| std::cmp::Reverse(deployment.create_index));
-            let index = page.iter().map(|deployment| deployment.modify_index).max();
-            Ok((index.unwrap_or_else(|| state.table_index(Table::Deployments)), page))
+            deployments.sort_by_key(|deployment| std::cmp::Reverse(deployment.create_index));
+            let index = deployments.iter().map(|deployment| deployment.modify_index).max();
+            Ok((index.unwrap_or_else(|| state.table_index(Table::Deployments)), deployments))
         })
         .await?;
-    response::for_read(&req, &meta, &page)
+    response::for_read(&req, &meta, &deployments)
 }
 
 /// `GET /v1/job/ID/deployment`: the latest, or `null`.
@@ -153,7 +153,7 @@ pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
-    let diffs = req.flag("diffs")?;
+    let with_diffs = req.flag("diffs")?;
     let diff_version: Option<u64> = req.number("diff_version")?;
     let tag = req.text("diff_tag").to_owned();
     let (meta, found) =
@@ -179,7 +179,7 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         }
         _ => None,
     };
-    let differences = if diffs || base.is_some() {
+    let differences = if with_diffs || base.is_some() {
         let older = |position: usize| base.clone().or_else(|| found.get(position + 1).cloned());
         (0..found.len())
             .filter_map(|position| {

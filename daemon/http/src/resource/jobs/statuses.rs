@@ -80,7 +80,7 @@ pub struct Page {
     /// The token of the next page.
     next_token: Option<String>,
     /// The index of the jobs table when the jobs were selected.
-    selected_at: u64,
+    jobs_table_index: u64,
     /// The index at which this set of jobs was first seen, or one of their allocations was first seen to be deleted.
     /// Deleted objects have no index of their own.
     membership_index: u64,
@@ -104,9 +104,9 @@ impl Selector {
 
     /// Computes the page for a state. `previous` is the same page for another state.
     fn compute_page(&self, state: &State, previous: Option<&Page>) -> Result<Page, ApiError> {
-        let selected_at = state.table_index(Table::Jobs);
+        let jobs_table_index = state.table_index(Table::Jobs);
         let (jobs, next_token, membership_index) = match previous {
-            Some(previous) if previous.selected_at == selected_at => {
+            Some(previous) if previous.jobs_table_index == jobs_table_index => {
                 (Arc::clone(&previous.jobs), previous.next_token.clone(), previous.membership_index)
             }
             _ => {
@@ -114,7 +114,7 @@ impl Selector {
                 let unchanged = previous.filter(|previous| *previous.jobs == jobs);
                 // `previous` may have been computed from a newer state.
                 let membership_index =
-                    unchanged.map_or(selected_at, |previous| previous.membership_index.min(selected_at));
+                    unchanged.map_or(jobs_table_index, |previous| previous.membership_index.min(jobs_table_index));
                 (Arc::new(jobs), next_token, membership_index)
             }
         };
@@ -124,7 +124,7 @@ impl Selector {
             _ => membership_index,
         };
         let index = jobs.iter().map(|key| last_modify_index(state, key)).fold(membership_index, u64::max);
-        Ok(Page { jobs, next_token, selected_at, membership_index, allocation_count, index })
+        Ok(Page { jobs, next_token, jobs_table_index, membership_index, allocation_count, index })
     }
 
     /// Returns the jobs of the page, and the token of the next one.
@@ -185,7 +185,7 @@ mod tests {
         let req = ApiRequest {
             method: Method::GET,
             uri: Uri::default(),
-            parameters: crate::request::parameters(query).unwrap(),
+            parameters: crate::request::parse_query(query).unwrap(),
             headers: HeaderMap::new(),
             body: Mutex::new(Body::empty()),
             upgrade: None,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     /// A state with a node at index 1 and these jobs, registered in order from index 2.
-    fn state(ids: &[&str]) -> State {
+    fn state_with_jobs(ids: &[&str]) -> State {
         let mut state = State::new();
         let node = Node { id: NodeId([1; 16]), name: "n".into(), status: NodeStatus::Ready, ..Node::default() };
         let register = NodeRegister { node: Arc::new(node), ..NodeRegister::default() };
@@ -220,7 +220,7 @@ mod tests {
     }
 
     /// Commits a plan for the first job, `web`.
-    fn plan(state: &mut State, index: u64, plan: Plan) {
+    fn apply_plan(state: &mut State, index: u64, plan: Plan) {
         let plan = Plan { namespace: "default".into(), job_id: "web".into(), job_create_index: 2, ..plan };
         state.apply(index, Time(1), Command::PlanResults(PlanResults { plans: vec![plan], evaluations: vec![] }));
     }
@@ -229,13 +229,13 @@ mod tests {
         let resources = Some(Arc::default());
         let placement = Placement { id: ALLOCATION, node_id: NodeId([1; 16]), resources, ..Placement::default() };
         let batch = PlacementBatch { task_group: "g".into(), placements: vec![placement], ..PlacementBatch::default() };
-        plan(state, index, Plan { placements: vec![batch], ..Plan::default() });
+        apply_plan(state, index, Plan { placements: vec![batch], ..Plan::default() });
         assert_eq!(state.allocation_count(), 1);
     }
 
     #[test]
     fn only_changes_on_the_page_raise_its_index() {
-        let (mut state, selector) = (state(&["web"]), selector("filter=ID+%3D%3D+web"));
+        let (mut state, selector) = (state_with_jobs(&["web"]), selector("filter=ID+%3D%3D+web"));
         let first = selector.compute_page(&state, None).unwrap();
         assert_eq!((first.jobs.len(), first.index), (1, 2));
         register_job(&mut state, 3, "other");
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(placed.index, 4);
         let (desired_status, client_status) = (DesiredStatus::Stop, Some(ClientStatus::Lost));
         let lost = AllocationStop { id: ALLOCATION, desired_status, client_status, ..AllocationStop::default() };
-        plan(&mut state, 5, Plan { stops: vec![lost], ..Plan::default() });
+        apply_plan(&mut state, 5, Plan { stops: vec![lost], ..Plan::default() });
         let collect = EvaluationDelete { allocations: vec![ALLOCATION], ..EvaluationDelete::default() };
         state.apply(6, Time(1), Command::EvaluationDelete(collect));
         let collected = selector.compute_page(&state, Some(&placed)).unwrap();
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn purging_a_job_shifts_the_page() {
-        let (mut state, selector) = (state(&["a", "b", "c"]), selector("per_page=2"));
+        let (mut state, selector) = (state_with_jobs(&["a", "b", "c"]), selector("per_page=2"));
         let ids = |page: &Page| page.jobs.iter().map(|key| key.id.as_str()).collect::<Vec<_>>().join(" ");
         let first = selector.compute_page(&state, None).unwrap();
         assert_eq!((ids(&first).as_str(), first.next_token.as_deref()), ("c b", Some("2.default.a")));
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn an_older_state_never_reports_a_newer_index() {
-        let (older, selector) = (state(&["web"]), selector("filter=ID+%3D%3D+web"));
+        let (older, selector) = (state_with_jobs(&["web"]), selector("filter=ID+%3D%3D+web"));
         let mut newer = older.clone();
         register_job(&mut newer, 3, "other");
         let page = selector.compute_page(&newer, None).unwrap();
@@ -279,10 +279,10 @@ mod tests {
 
     #[test]
     fn a_stopping_allocation_is_shown_while_it_exists() {
-        let mut state = state(&["web"]);
+        let mut state = state_with_jobs(&["web"]);
         place_one(&mut state, 3);
         let stop = AllocationStop { id: ALLOCATION, desired_status: DesiredStatus::Stop, ..AllocationStop::default() };
-        plan(&mut state, 4, Plan { stops: vec![stop], ..Plan::default() });
+        apply_plan(&mut state, 4, Plan { stops: vec![stop], ..Plan::default() });
         assert_eq!(state.allocation(ALLOCATION).unwrap().desired_status, DesiredStatus::Stop);
         let statuses = view::job_status(&state, state.job("default", "web").unwrap());
         assert_eq!(statuses["Allocs"].as_array().map(Vec::len), Some(1), "{statuses}");

@@ -14,21 +14,21 @@ const MAX_GROUPS: usize = 10_000;
 
 /// Samples the job gauges from the state.
 pub(super) fn sample(state: &State) -> Vec<Gauge> {
-    let mut jobs: BTreeMap<JobStatus, u32> = BTreeMap::new();
-    let (mut live, mut dead) = (0_usize, 0_usize);
+    let mut jobs_by_status: BTreeMap<JobStatus, u32> = BTreeMap::new();
+    let (mut live_groups, mut dead_groups) = (0_usize, 0_usize);
     for job in state.jobs() {
-        *jobs.entry(job.status).or_default() += 1;
-        let groups = if job.status == JobStatus::Dead { &mut dead } else { &mut live };
+        *jobs_by_status.entry(job.status).or_default() += 1;
+        let groups = if job.status == JobStatus::Dead { &mut dead_groups } else { &mut live_groups };
         *groups += job.task_groups.len();
     }
-    let count = |status: JobStatus| f64::from(jobs.get(&status).copied().unwrap_or(0));
+    let count = |status: JobStatus| f64::from(jobs_by_status.get(&status).copied().unwrap_or(0));
     let by_status = [
         ("nomad.nomad.job_status.pending", count(JobStatus::Pending)),
         ("nomad.nomad.job_status.running", count(JobStatus::Running)),
         ("nomad.nomad.job_status.dead", count(JobStatus::Dead)),
     ];
     let mut samples = Vec::from(gauges(&Labels::default(), by_status));
-    let reported = state.jobs().filter(|job| is_reported(job.status, live, dead));
+    let reported = state.jobs().filter(|job| is_reported(job.status, live_groups, dead_groups));
     let summaries = reported.filter_map(|job| state.job_summary(&job.namespace, &job.id));
     samples.extend(summaries.flat_map(|summary| group_gauges(summary)));
     samples
@@ -36,8 +36,8 @@ pub(super) fn sample(state: &State) -> Vec<Gauge> {
 
 /// Whether a job's groups get their own series, given the number of groups of live and dead jobs. Dead jobs are dropped
 /// first: a dispatched job stays for hours after it finishes, and must not displace running ones.
-fn is_reported(status: JobStatus, live: usize, dead: usize) -> bool {
-    live + dead <= MAX_GROUPS || status != JobStatus::Dead && live <= MAX_GROUPS
+fn is_reported(status: JobStatus, live_groups: usize, dead_groups: usize) -> bool {
+    live_groups + dead_groups <= MAX_GROUPS || status != JobStatus::Dead && live_groups <= MAX_GROUPS
 }
 
 fn group_gauges(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
@@ -80,7 +80,9 @@ mod tests {
 
     #[test]
     fn dead_jobs_are_dropped_first_over_the_group_limit() {
-        let reported = |live, dead| [JobStatus::Running, JobStatus::Dead].map(|status| is_reported(status, live, dead));
+        let reported = |live_groups, dead_groups| {
+            [JobStatus::Running, JobStatus::Dead].map(|status| is_reported(status, live_groups, dead_groups))
+        };
         assert_eq!(reported(1, MAX_GROUPS - 1), [true, true]);
         assert_eq!(reported(MAX_GROUPS, 1), [true, false]);
         assert_eq!(reported(MAX_GROUPS + 1, 0), [false, false]);

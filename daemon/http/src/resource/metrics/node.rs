@@ -24,7 +24,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
     }
     let deadline = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
-    let mut sum = Footprint::default();
+    let mut allocated = Footprint::default();
     for assigned in client.assignments() {
         let allocation = &assigned.allocation;
         let Ok(status) = client.allocation_status(allocation.id) else { continue };
@@ -39,10 +39,10 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
         }
         let resources = &allocation.allocated_resources;
         let footprint = Footprint::from_resources(resources);
-        sum.cpu_shares += footprint.cpu_shares;
-        sum.memory_mb += footprint.memory_mb;
-        sum.memory_max_mb += footprint.memory_max_mb;
-        sum.disk_mb += footprint.disk_mb;
+        allocated.cpu_shares += footprint.cpu_shares;
+        allocated.memory_mb += footprint.memory_mb;
+        allocated.memory_max_mb += footprint.memory_max_mb;
+        allocated.disk_mb += footprint.disk_mb;
         if app.info.allocation_metrics
             && status == ClientStatus::Running
             && let Ok(Ok(usage)) = tokio::time::timeout_at(deadline, client.allocation_stats(allocation.id, None)).await
@@ -68,7 +68,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
             ("nomad.client.allocations.terminal", terminal.into()),
         ],
     ));
-    samples.extend(resource_gauges(&Capacity::from_node(&node), &sum, &labels));
+    samples.extend(resource_gauges(&Capacity::from_node(&node), &allocated, &labels));
     samples
 }
 
@@ -176,7 +176,7 @@ fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>
         ));
     }
     if let Some(memory) = &usage.memory_stats {
-        let measures = [
+        let memory_gauges = [
             ("RSS", "nomad.client.allocs.memory.rss", memory.rss),
             ("Cache", "nomad.client.allocs.memory.cache", memory.cache),
             ("Swap", "nomad.client.allocs.memory.swap", memory.swap),
@@ -184,9 +184,9 @@ fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>
             ("Max Usage", "nomad.client.allocs.memory.max_usage", memory.max_usage),
             ("Kernel Usage", "nomad.client.allocs.memory.kernel_usage", memory.kernel_usage),
         ];
-        let measured = measures
+        let measured = memory_gauges
             .into_iter()
-            .filter(|(measure, ..)| memory.measured.iter().any(|measured_name| measured_name == measure));
+            .filter(|(stat_name, ..)| memory.measured.iter().any(|measured_name| measured_name == stat_name));
         samples.extend(measured.flat_map(|(_, name, bytes)| gauges(labels, [(name, bytes as f64)])));
     }
     samples

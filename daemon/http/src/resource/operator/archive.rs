@@ -44,7 +44,7 @@ impl Write for Writer {
 }
 
 /// Creates a temporary file, and returns a handle for reading and a writer that fills it.
-pub async fn writer(app: &App) -> Result<(File, Writer), ApiError> {
+pub async fn create_temp_file(app: &App) -> Result<(File, Writer), ApiError> {
     let created = app.runtime.pool.run(|| {
         let file = tempfile::tempfile()?;
         Ok::<_, std::io::Error>((file.try_clone()?, Writer(Arc::new(Mutex::new((file, Sha256::new()))))))
@@ -80,7 +80,7 @@ pub fn stream(mut file: File) -> Result<Body, ApiError> {
 /// Saves the request body to a temporary file, positioned at its start.
 pub async fn receive(app: &App, req: &mut ApiRequest) -> Result<File, ApiError> {
     let mut body = req.take_body();
-    let (mut file, mut writer) = writer(app).await?;
+    let (mut file, mut writer) = create_temp_file(app).await?;
     let mut length = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;

@@ -6,7 +6,7 @@ use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolume, CSIVolumeListStub, CSIV
 use nomadd_server::volumes::{csi, snapshots as snapshot_endpoint};
 use nomadd_state::Table;
 
-use super::{force, is_listed, matches_parameter, require_delete, require_plugin};
+use super::{force_from_query, is_listed, matches_parameter, require_delete, require_plugin};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::page::Paging;
@@ -54,7 +54,9 @@ pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     }
     let (server, namespace) = (app.server()?, req.namespace());
     if req.method == Method::DELETE {
-        return Ok(index_response(csi::deregister(server, &app.caller(&req)?, &namespace, id, force(&req)?).await?));
+        return Ok(index_response(
+            csi::deregister(server, &app.caller(&req)?, &namespace, id, force_from_query(&req)?).await?,
+        ));
     }
     req.require_get()?;
     let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
@@ -85,7 +87,9 @@ pub async fn create(app: &App, mut req: ApiRequest, _id: &str) -> ApiResult {
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     require_delete(&req)?;
     require_plugin(&req)?;
-    Ok(index_response(csi::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, secrets(&req)?).await?))
+    Ok(index_response(
+        csi::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, secrets_from_header(&req)?).await?,
+    ))
 }
 
 /// `DELETE /v1/volume/csi/ID/detach?node=ID`.
@@ -96,7 +100,9 @@ pub async fn detach(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         "" => return Err(ApiError::bad_request("detach requires node ID")),
         node => ids::parse(node, "node")?,
     };
-    Ok(index_response(csi::detach(app.server()?, &app.caller(&req)?, &req.namespace(), id, node, force(&req)?).await?))
+    Ok(index_response(
+        csi::detach(app.server()?, &app.caller(&req)?, &req.namespace(), id, node, force_from_query(&req)?).await?,
+    ))
 }
 
 /// `GET /v1/volumes/external?plugin_id=ID`: the volumes that the storage provider has.
@@ -113,7 +119,7 @@ pub async fn list_external(app: &App, req: ApiRequest) -> ApiResult {
 /// `/v1/volumes/snapshot`: list, create, delete.
 pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
     require_plugin(&req)?;
-    let (server, caller, secrets) = (app.server()?, app.caller(&req)?, secrets(&req)?);
+    let (server, caller, secrets) = (app.server()?, app.caller(&req)?, secrets_from_header(&req)?);
     if req.is_put() {
         let CSISnapshots { mut snapshots, .. } = req.json().await?;
         for snapshot in &mut snapshots {
@@ -145,7 +151,7 @@ fn plugin_response(app: &App, req: &ApiRequest, body: &impl serde::Serialize) ->
 /// The volumes of a request, each with its namespace and with the secrets of the header.
 async fn read_volumes_body(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiError> {
     require_plugin(req)?;
-    let secrets = secrets(req)?;
+    let secrets = secrets_from_header(req)?;
     let CSIVolumesRequest { mut volumes, .. } = req.json().await?;
     if volumes.is_empty() {
         return Err(ApiError::bad_request("missing volume definition"));
@@ -161,7 +167,7 @@ async fn read_volumes_body(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiEr
 }
 
 /// The header `X-Nomad-CSI-Secrets: KEY=VALUE,KEY=VALUE`.
-fn secrets(req: &ApiRequest) -> Result<SecretMap, ApiError> {
+fn secrets_from_header(req: &ApiRequest) -> Result<SecretMap, ApiError> {
     let malformed = || ApiError::bad_request("X-Nomad-CSI-Secrets must have the form KEY=VALUE,KEY=VALUE");
     let mut secrets = SecretMap::default();
     for header in req.headers.get_all("X-Nomad-CSI-Secrets") {

@@ -7,7 +7,7 @@ use nomadd_server::volumes::host;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{force, is_listed, matches_parameter, require_delete};
+use super::{force_from_query, is_listed, matches_parameter, require_delete};
 use crate::app::App;
 use crate::blocking;
 use crate::error::ApiError;
@@ -75,7 +75,7 @@ pub async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
 /// `DELETE /v1/volume/host/ID/delete`.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     require_delete(&req)?;
-    let index = host::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, force(&req)?).await?;
+    let index = host::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, force_from_query(&req)?).await?;
     response::for_write_with_index(&req, index, &json!({}))
 }
 

@@ -81,22 +81,24 @@ pub fn credentials(url: &Url) -> Option<(String, String)> {
 
 /// Follows redirects to a successful response. `headers` and the credentials in `source_url` are sent only to that
 /// URL's origin.
-async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -> Result<Response, Failure> {
+async fn get(client: &Client, mut url: Url, source_url: &Url, headers: &HeaderMap) -> Result<Response, Failure> {
     let read_netrc = |home| crate::credentials::read_optional(&Path::new(&home).join(".netrc"));
     let netrc = std::env::var_os("HOME").map(read_netrc).unwrap_or_default();
     for _ in 0..=MAX_REDIRECTS {
-        let is_upgrade =
-            url.scheme() == "https" && url.host() == source.host() && (url.port(), source.port()) == (None, None);
-        let is_source_origin = url.origin() == source.origin() || is_upgrade;
-        let allowed = headers.iter().filter(|(name, _)| is_source_origin || [ACCEPT, USER_AGENT].contains(name));
-        let allowed: HeaderMap = allowed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let is_upgrade = url.scheme() == "https"
+            && url.host() == source_url.host()
+            && (url.port(), source_url.port()) == (None, None);
+        let is_source_origin = url.origin() == source_url.origin() || is_upgrade;
+        let allowed_headers =
+            headers.iter().filter(|(name, _)| is_source_origin || [ACCEPT, USER_AGENT].contains(name));
+        let allowed_headers: HeaderMap = allowed_headers.map(|(name, value)| (name.clone(), value.clone())).collect();
         let login = credentials(&url)
-            .or_else(|| credentials(source).filter(|_| is_source_origin))
+            .or_else(|| credentials(source_url).filter(|_| is_source_origin))
             .or_else(|| netrc_login(&netrc, url.host_str()?, url.port()))
-            .filter(|_| !allowed.contains_key(AUTHORIZATION));
+            .filter(|_| !allowed_headers.contains_key(AUTHORIZATION));
         // This fails only for URLs without a host, and the request then fails anyway.
         url.set_username("").and(url.set_password(None)).unwrap_or_default();
-        let mut request = client.get(url.clone()).headers(allowed);
+        let mut request = client.get(url.clone()).headers(allowed_headers);
         if let Some((user, password)) = login {
             request = request.basic_auth(user, Some(password));
         }

@@ -83,12 +83,12 @@ impl BucketLocation {
         let host = url.host_str().unwrap_or_default();
         let labels: Vec<&str> =
             host.strip_suffix(".amazonaws.com").into_iter().flat_map(|name| name.split('.')).collect();
-        let service = labels.iter().rposition(|label| *label == "s3" || label.starts_with("s3-"));
-        let region = service
+        let service_index = labels.iter().rposition(|label| *label == "s3" || label.starts_with("s3-"));
+        let region = service_index
             .and_then(|index| labels[index + 1..].last().copied().or(labels[index].strip_prefix("s3-")))
             .map(str::to_owned);
         let (origin, path) = (url.origin().ascii_serialization(), url.path().trim_start_matches('/'));
-        if service.is_some_and(|index| index > 0) {
+        if service_index.is_some_and(|index| index > 0) {
             return Ok((Self { url: format!("{origin}/"), region }, percent_decode(path)));
         }
         match path.split_once('/').unwrap_or((path, "")) {

@@ -55,7 +55,7 @@ impl TestAlloc {
 
     pub async fn fetch_ok(&self, source: &str, destination: &str, options: &[(&str, &str)]) {
         self.fetch(&self.artifact(source, destination, options)).await.unwrap();
-        assert!(!self.has_staging());
+        assert!(!self.has_staging_dir());
     }
 
     /// Asserts that the artifact fails with `reason`, leaks no secret and leaves no files.
@@ -66,7 +66,7 @@ impl TestAlloc {
         assert_eq!(describe_tree(self.temp_dir.path()), before, "{error}");
     }
 
-    fn has_staging(&self) -> bool {
+    fn has_staging_dir(&self) -> bool {
         fs::read_dir(self.temp_dir.path().join("alloc")).unwrap().count() > 1
     }
 }
@@ -102,9 +102,9 @@ async fn unpacks_common_archive_formats_with_modes_times_and_links() {
         tar cf a.tar app-1; tar czf a.tgz ./app-1; tar cjf a.tar.bz2 app-1; tar cJf a.tar.xz app-1; tar --zstd -cf a.tar.zst app-1
         TZ=UTC zip -qry a.zip app-1; echo one > one; for tool in gzip bzip2 xz 'zstd -q'; do $tool -k one; done; tar cf one.tar one";
     run("sh", &["-c", script, source_dir.path().to_str().unwrap()]);
-    let temp_dir = source_dir.path().to_owned();
+    let served_dir = source_dir.path().to_owned();
     let server =
-        HttpServer::new(move |request, stream| reply(stream, 200, "", &fs::read(temp_dir.join(&request.path[1..]))?));
+        HttpServer::new(move |request, stream| reply(stream, 200, "", &fs::read(served_dir.join(&request.path[1..]))?));
     for name in ["a.tar", "a.tgz", "a.tar.bz2", "a.tar.xz", "a.tar.zst", "a.zip"] {
         allocation.fetch_ok(&server.url(&format!("/{name}//app-*")), name, &[]).await;
         let tool = fs::metadata(allocation.local_path(name).join("bin/tool")).unwrap();
@@ -277,7 +277,7 @@ async fn slow_download_reports_progress_and_cleans_up_when_cancelled() {
         report = reports.recv() => assert_eq!(report.unwrap().to_string(), "0.0 of 5.0 MB"),
     }
     let staging_removed = async {
-        while allocation.has_staging() {
+        while allocation.has_staging_dir() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

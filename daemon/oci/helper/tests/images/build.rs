@@ -29,9 +29,9 @@ impl LayerBuilder {
 
     /// Writes an entry without validating its name, which may have up to 100 bytes.
     fn append_raw(mut self, mut header: Header, name: &str, link: &str, content: &[u8]) -> Self {
-        let old = header.as_old_mut();
-        old.name[..name.len()].copy_from_slice(name.as_bytes());
-        old.linkname[..link.len()].copy_from_slice(link.as_bytes());
+        let v7_header = header.as_old_mut();
+        v7_header.name[..name.len()].copy_from_slice(name.as_bytes());
+        v7_header.linkname[..link.len()].copy_from_slice(link.as_bytes());
         header.set_cksum();
         self.0.append(&header, content).unwrap();
         self

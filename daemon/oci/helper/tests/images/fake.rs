@@ -17,7 +17,7 @@ pub enum Response {
     /// Sends a status and a body.
     Status(u16, &'static str),
     /// Drops the connection after `after_bytes` bytes for the first `times` requests.
-    Disconnecting { bytes: Vec<u8>, after: usize, times: usize },
+    Disconnecting { bytes: Vec<u8>, after_bytes: usize, times: usize },
     /// Announces this many bytes and then hangs.
     Hanging(usize),
     /// Redirects to this URL.
@@ -132,9 +132,9 @@ fn serve(stream: TcpStream, state: &Mutex<FakeState>) -> std::io::Result<()> {
                 write!(writer, "{}{text}", response_head(&format!("{status} no"), text.len()))?
             }
             Response::Disconnecting { bytes, times: 0, .. } => send_range(&mut writer, &bytes, offset)?,
-            Response::Disconnecting { bytes, after, .. } => {
+            Response::Disconnecting { bytes, after_bytes, .. } => {
                 writer.write_all(response_head("200 OK", bytes.len()).as_bytes())?;
-                writer.write_all(&bytes[..after])?;
+                writer.write_all(&bytes[..after_bytes])?;
                 return Ok(());
             }
             Response::Hanging(length) => {

@@ -129,10 +129,10 @@ async fn copy_preserves_hard_links() {
 #[tokio::test]
 async fn content_that_does_not_match_its_digest_is_rejected() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let (good, tampered_layer) =
+    let (valid_image, tampered_layer) =
         (single_layer_image(LayerBuilder::new().file("a", b"good")), LayerBuilder::new().file("a", b"evil").gzip());
-    let name = fake.add_image("swapped", &good);
-    fake.set_response(&blob_path("swapped", &good.layers[0]), Response::Bytes(tampered_layer));
+    let name = fake.add_image("swapped", &valid_image);
+    fake.set_response(&blob_path("swapped", &valid_image.layers[0]), Response::Bytes(tampered_layer));
     let mut options = PullOptions::new(&name);
     // A short blob counts as an interrupted download.
     options.idle_timeout = Duration::from_secs(3);
@@ -140,13 +140,13 @@ async fn content_that_does_not_match_its_digest_is_rejected() {
     assert!(message.contains("its content has the digest sha256:") || message.contains("bytes"), "{message}");
     fixture.assert_no_leftovers();
 
-    let name = fake.add_image("config", &good);
-    fake.set_response(&blob_path("config", &good.config), Response::Bytes(vec![b'{'; good.config.len()]));
+    let name = fake.add_image("config", &valid_image);
+    fake.set_response(&blob_path("config", &valid_image.config), Response::Bytes(vec![b'{'; valid_image.config.len()]));
     let message = error_message(fixture.pull(&name).await);
     assert!(message.contains("its configuration"), "{message}");
 
     let digest = nomadd_oci::Digest::compute(b"something else");
-    fake.set_response(&format!("/v2/config/manifests/{digest}"), Response::Bytes(good.manifest.clone()));
+    fake.set_response(&format!("/v2/config/manifests/{digest}"), Response::Bytes(valid_image.manifest.clone()));
     let message = error_message(fixture.pull(&format!("{}/config@{digest}", fake.address)).await);
     assert!(message.contains("does not match the digest"), "{message}");
     fixture.assert_no_leftovers();
@@ -156,22 +156,25 @@ async fn content_that_does_not_match_its_digest_is_rejected() {
 async fn links_devices_and_odd_names_stay_in_the_layer() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     let sentinel = SentinelFile::new(&fixture);
-    let absolute = sentinel.0.to_str().unwrap();
-    let dir = sentinel.0.parent().unwrap().to_str().unwrap();
+    let sentinel_path = sentinel.0.to_str().unwrap();
+    let sentinel_dir = sentinel.0.parent().unwrap().to_str().unwrap();
     let layer = LayerBuilder::new()
         // A symlink that points outside the store, then a file, a whiteout and a directory through it.
-        .symlink("out", dir)
-        .directory(&dir[1..])
+        .symlink("out", sentinel_dir)
+        .directory(&sentinel_dir[1..])
         .file("out/outside", b"theirs")
         .file("out/.wh.outside", b"")
-        .symlink("direct", absolute)
+        .symlink("direct", sentinel_path)
         .file("direct", b"theirs")
         .device("disk", 8, 0)
         .fifo("pipe")
         .file("two\nlines", b"x");
     let manifest = fixture.pull(&fake.add_image("odd", &single_layer_image(layer))).await.unwrap();
     sentinel.assert_unchanged();
-    let layer_dir = fixture.image(&manifest).directories[0].clone(); assert_eq!(fs::read_to_string(layer_dir.join("direct")).unwrap(), "theirs"); assert_eq!(fs::read_to_string(layer_dir.join(&absolute[1..])).unwrap(), "theirs"); assert!(layer_dir.join("two\nlines").is_file());
+    let layer_dir = fixture.image(&manifest).directories[0].clone();
+    assert_eq!(fs::read_to_string(layer_dir.join("direct")).unwrap(), "theirs");
+    assert_eq!(fs::read_to_string(layer_dir.join(&sentinel_path[1..])).unwrap(), "theirs");
+    assert!(layer_dir.join("two\nlines").is_file());
 }
 
 #[tokio::test]
@@ -199,7 +202,7 @@ async fn an_endless_manifest_fails_only_the_pull() {
 }
 
 #[tokio::test]
-async fn a_full_disk_fails_a_pull_and_a_retry_succeeds_after_space_is_freed() {
+async fn a_full_disk_fails_a_pull_and_a_smaller_image_still_fits() {
     let (fixture, _mount_guard) = store_on_tmpfs(c"size=6m,mode=0755");
     let fake = FakeRegistry::new();
     let noise: Vec<u8> =

@@ -74,8 +74,9 @@ async fn loaded_image_cannot_take_another_images_tag_or_digest() {
 
     let layer = LayerBuilder::new().file("a", b"x").tar();
     let config = json!({"rootfs": {"diff_ids": [Digest::compute(&layer)]}}).to_string();
-    let list = br#"[{"Config":"c","RepoTags":null,"Layers":["l"]}]"#;
-    let docker_save = LayerBuilder::new().file("manifest.json", list).file("c", config.as_bytes()).file("l", &layer);
+    let manifest_json = br#"[{"Config":"c","RepoTags":null,"Layers":["l"]}]"#;
+    let docker_save =
+        LayerBuilder::new().file("manifest.json", manifest_json).file("c", config.as_bytes()).file("l", &layer);
     let unnamed = fixture.path("unnamed");
     fs::write(&unnamed, docker_save.tar()).unwrap();
     fixture.load(&unnamed, "redis:1").await.unwrap();
@@ -133,8 +134,8 @@ async fn decompressing_an_archive_leaves_free_disk_space() {
     let fixture = TestStore::new();
     let path = fixture.path("archive");
     fs::write(&path, gzip(&LayerBuilder::new().file("a", b"x").tar())).unwrap();
-    let disk = rustix::fs::statvfs(fixture.store.root()).unwrap();
-    let limits = Limits { min_free_bytes: 2 * disk.f_bavail * disk.f_frsize, ..Limits::default() };
+    let disk_stats = rustix::fs::statvfs(fixture.store.root()).unwrap();
+    let limits = Limits { min_free_bytes: 2 * disk_stats.f_bavail * disk_stats.f_frsize, ..Limits::default() };
     let message = error_message(fixture.load_with_limits(limits, &path, "a:1").await);
     assert!(message.contains("the disk of the image store is full"), "{message}");
     fixture.assert_no_leftovers();

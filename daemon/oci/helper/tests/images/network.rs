@@ -46,7 +46,7 @@ async fn an_interrupted_download_resumes_at_its_offset() {
     let path = blob_path("large", &built_image.layers[0]);
     fake.set_response(
         &path,
-        Response::Disconnecting { bytes: built_image.layers[0].clone(), after: 100_000, times: 1 },
+        Response::Disconnecting { bytes: built_image.layers[0].clone(), after_bytes: 100_000, times: 1 },
     );
     fixture.pull(&name).await.unwrap();
     assert_eq!(fake.request_count(&path), 2);
@@ -71,7 +71,7 @@ async fn a_pull_from_a_registry_that_hangs_or_keeps_disconnecting_fails() {
     let message = error_message(pull(name).await);
     assert!(message.contains("does not respond"), "{message}");
     let name = fake.add_image("dropping", &built_image);
-    let broken = Response::Disconnecting { bytes: built_image.layers[0].clone(), after: 0, times: usize::MAX };
+    let broken = Response::Disconnecting { bytes: built_image.layers[0].clone(), after_bytes: 0, times: usize::MAX };
     fake.set_response(&blob_path("dropping", &built_image.layers[0]), broken);
     let message = error_message(pull(name).await);
     assert!(message.contains("its layer sha256:"), "{message}");
@@ -178,14 +178,15 @@ async fn credentials_come_from_a_credential_helper() {
         write_script(&path, &text);
         path
     };
-    let (requests, oom_score_file) = (directory.path().join("asked"), directory.path().join("score"));
+    let (request_file, oom_score_file) = (directory.path().join("asked"), directory.path().join("score"));
     let helper_response = r#"{"Username":"me","Secret":"hunter2"}"#;
     let record_request =
-        format!("cat >{} && cat /proc/self/oom_score_adj >{}", requests.display(), oom_score_file.display());
+        format!("cat >{} && cat /proc/self/oom_score_adj >{}", request_file.display(), oom_score_file.display());
     write_program("docker-credential-safe", format!("[ $1 = get ] && {record_request} && echo '{helper_response}'"));
     write_program("docker-credential-empty", "echo credentials not found in native keychain; exit 1".to_owned());
-    let image = env!("CARGO_BIN_EXE_nomadd-image");
-    let helper = write_program("helper", format!("PATH={}:$PATH exec {image} \"$@\"", directory.path().display()));
+    let image_binary = env!("CARGO_BIN_EXE_nomadd-image");
+    let helper =
+        write_program("helper", format!("PATH={}:$PATH exec {image_binary} \"$@\"", directory.path().display()));
     let config = directory.path().join("config.json");
     let store = directory.path().join("images");
     let fixture = TestStore::with_helper(tempfile::tempdir().unwrap(), &store, helper);
@@ -203,7 +204,7 @@ async fn credentials_come_from_a_credential_helper() {
         options.credentials = Credentials { file, helper, ..Credentials::default() };
         fixture.pull_with(options, |_| ()).await.unwrap();
         assert!(fake.headers().iter().any(|sent| sent.eq_ignore_ascii_case(&header)), "{:?}", fake.headers());
-        assert_eq!(fs::read_to_string(&requests).unwrap(), registry);
+        assert_eq!(fs::read_to_string(&request_file).unwrap(), registry);
         assert_eq!(fs::read_to_string(&oom_score_file).unwrap(), "1000\n", "the OOM killer picks pulls before tasks");
     }
 }
@@ -267,8 +268,11 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         // The first pull started before the others were requested, so with `force_pull` they share a second one, a HEAD
         // request.
-        let manifest = format!("/v2/{repository}/manifests/1");
-        assert_eq!([manifest.clone(), format!("HEAD {manifest}")].map(|path| fake.request_count(&path)), expected);
+        let manifest_path = format!("/v2/{repository}/manifests/1");
+        assert_eq!(
+            [manifest_path.clone(), format!("HEAD {manifest_path}")].map(|path| fake.request_count(&path)),
+            expected
+        );
     }
     let slow = large_image();
     let name = fake.add_image("slow", &slow);
@@ -293,10 +297,10 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
 async fn a_rejection_during_a_pull_is_recoverable() {
     let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     let built_image = single_layer_image(LayerBuilder::new().file("a", b"x"));
-    let manifest = "/v2/moved/manifests/1".to_owned();
-    let parts = [blob_path("moved", &built_image.config), blob_path("moved", &built_image.layers[0]), manifest];
+    let manifest_path = "/v2/moved/manifests/1".to_owned();
+    let paths = [blob_path("moved", &built_image.config), blob_path("moved", &built_image.layers[0]), manifest_path];
     for (path, recoverability) in
-        parts.iter().zip([Recoverability::Recoverable, Recoverability::Recoverable, Recoverability::Unrecoverable])
+        paths.iter().zip([Recoverability::Recoverable, Recoverability::Recoverable, Recoverability::Unrecoverable])
     {
         for status in [403, 404] {
             let name = fake.add_image("moved", &built_image);
@@ -323,7 +327,7 @@ async fn gc_removes_images_while_another_pull_is_rate_limited() {
     let collecting = async {
         wait_until_requested(&fake, &path).await;
         // The previous helper may still be syncing its layers.
-        while fixture.run_gc().is_none_or(|images| images == 0) {
+        while fixture.run_gc().is_none_or(|removed_images| removed_images == 0) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         fake.set_response(&path, Response::Bytes(second));

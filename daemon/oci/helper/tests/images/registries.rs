@@ -39,35 +39,35 @@ fn create_certificate(temp_dir: &Path, name: &str, address: &str, ca: Option<&st
 
 #[tokio::test]
 async fn self_signed_registry_works_with_certs_d_or_when_listed_as_insecure() {
-    let store = TestStore::new();
-    let path_of = |name: &str| store.path(name);
-    create_certificate(store.temp_dir.path(), "own", "127.0.0.1", None);
-    create_certificate(store.temp_dir.path(), "other", "127.0.0.1", None);
-    let registry = LocalRegistry::new(store.temp_dir.path(), Some((&path_of("own.cert"), &path_of("own.key"))));
+    let fixture = TestStore::new();
+    let path_of = |name: &str| fixture.path(name);
+    create_certificate(fixture.temp_dir.path(), "own", "127.0.0.1", None);
+    create_certificate(fixture.temp_dir.path(), "other", "127.0.0.1", None);
+    let registry = LocalRegistry::new(fixture.temp_dir.path(), Some((&path_of("own.cert"), &path_of("own.key"))));
     let name = registry.push(&write_layout(&path_of("layout"), &small_image(), "1"), "1", "image:1");
     let pull = |name: &str| {
         let mut options = PullOptions::new(name);
         options.access.certs_dirs = vec![path_of("none"), path_of("certs.d")];
-        store.pull_with(options, |_| ())
+        fixture.pull_with(options, |_| ())
     };
-    let trust = |address: &str, text: &[u8]| {
+    let write_ca_file = |address: &str, text: &[u8]| {
         fs::create_dir_all(path_of("certs.d").join(address)).unwrap();
         fs::write(path_of("certs.d").join(address).join("ca.crt"), text).unwrap();
     };
-    trust(&registry.address, &fs::read(path_of("other.cert")).unwrap());
+    write_ca_file(&registry.address, &fs::read(path_of("other.cert")).unwrap());
     let message = error_message(pull(&name).await);
     assert!(message.contains(&format!("/etc/docker/certs.d/{}/ca.crt", registry.address)), "{message}");
-    trust(&registry.address, b"no certificate");
+    write_ca_file(&registry.address, b"no certificate");
     assert!(error_message(pull(&name).await).contains("ca.crt contains no certificate in PEM format"));
     let windows_pem = format!("\u{feff}{}", fs::read_to_string(path_of("own.cert")).unwrap().replace('\n', "\r\n"));
-    trust(&registry.address, windows_pem.as_bytes());
+    write_ca_file(&registry.address, windows_pem.as_bytes());
     pull(&name).await.unwrap();
-    trust(&registry.address.replace("127.0.0.1", "localhost"), windows_pem.as_bytes());
+    write_ca_file(&registry.address.replace("127.0.0.1", "localhost"), windows_pem.as_bytes());
     let message = error_message(pull(&name.replace("127.0.0.1", "localhost")).await);
     assert!(message.contains("not valid for name"), "{message}");
     let mut options = PullOptions::new(&name);
     options.access.insecure = vec![registry.address.clone()];
-    store.pull_with(options, |_| ()).await.unwrap();
+    fixture.pull_with(options, |_| ()).await.unwrap();
 
     let allocation = TestAlloc::new();
     let artifact = allocation.artifact(&format!("https://{}/v2/image/tags/list", registry.address), "", &[]);
@@ -78,8 +78,8 @@ async fn self_signed_registry_works_with_certs_d_or_when_listed_as_insecure() {
 
 #[tokio::test]
 async fn client_certificate_is_read_from_certs_d() {
-    let store = TestStore::new();
-    let (temp_dir, path_of) = (store.temp_dir.path(), |name: &str| store.path(name));
+    let fixture = TestStore::new();
+    let (temp_dir, path_of) = (fixture.temp_dir.path(), |name: &str| fixture.path(name));
     create_certificate(temp_dir, "ca", "127.0.0.9", None);
     create_certificate(temp_dir, "server", "127.0.0.1", Some("ca"));
     create_certificate(temp_dir, "client", "127.0.0.1", Some("ca"));
@@ -95,7 +95,7 @@ async fn client_certificate_is_read_from_certs_d() {
     let pull = || {
         let mut options = PullOptions::new(format!("{}/image:1", registry.address));
         options.access.certs_dirs = vec![path_of("certs.d")];
-        store.pull_with(options, |_| ())
+        fixture.pull_with(options, |_| ())
     };
     pull().await.expect_err("the registry requires a client certificate");
     for name in ["client.cert", "client.key"] {
@@ -106,7 +106,7 @@ async fn client_certificate_is_read_from_certs_d() {
 
 #[tokio::test]
 async fn mirrors_are_tried_in_order_without_task_credentials_before_the_registry() {
-    let (store, upstream, empty_mirror) = (TestStore::new(), FakeRegistry::new(), HttpServer::with_files([]));
+    let (fixture, upstream, empty_mirror) = (TestStore::new(), FakeRegistry::new(), HttpServer::with_files([]));
     let image = small_image();
     let name = upstream.add_image("app", &image);
     let mirror = HttpServer::new(move |request, stream| match request.path.as_str() {
@@ -117,7 +117,7 @@ async fn mirrors_are_tried_in_order_without_task_credentials_before_the_registry
         let mut options = PullOptions::new(name);
         (options.access.mirrors, options.credentials.task_auth) =
             (mirrors, Some(("me".into(), Secret("hunter2".into()))));
-        store.pull_with(options, |_| ())
+        fixture.pull_with(options, |_| ())
     };
     pull(&name, vec![empty_mirror.url(""), mirror.url("/project")]).await.unwrap();
     assert!(upstream.headers().is_empty() && !empty_mirror.requests().is_empty());
@@ -135,7 +135,7 @@ async fn mirrors_are_tried_in_order_without_task_credentials_before_the_registry
 
 #[tokio::test]
 async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_renewed() {
-    let (store, image, issued) = (TestStore::new(), small_image(), AtomicUsize::new(0));
+    let (fixture, image, tokens_issued) = (TestStore::new(), small_image(), AtomicUsize::new(0));
     let server = HttpServer::new(move |request, stream| {
         let form = String::from_utf8_lossy(&request.body);
         let is_exchange = request.method == "POST"
@@ -144,15 +144,17 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
         let challenge =
             format!("WWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"r\"\r\n", request.header("host"));
         // The first access token is valid only for the manifest.
-        let valid = if request.path.contains("/blobs/") { "Bearer 1" } else { "Bearer 0" };
+        let valid_authorization = if request.path.contains("/blobs/") { "Bearer 1" } else { "Bearer 0" };
         match request.path.as_str() {
             "/token" if is_exchange => reply(
                 stream,
                 200,
                 "",
-                json!({"access_token": issued.fetch_add(1, Ordering::SeqCst).to_string()}).to_string().as_bytes(),
+                json!({"access_token": tokens_issued.fetch_add(1, Ordering::SeqCst).to_string()})
+                    .to_string()
+                    .as_bytes(),
             ),
-            _ if request.header("authorization") == valid => {
+            _ if request.header("authorization") == valid_authorization => {
                 reply(stream, 200, "", &registry_response(&image, request))
             }
             _ => reply(stream, 401, &challenge, b""),
@@ -160,10 +162,10 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
     });
     let pull = |token: &str| {
         let login = json!({"auth": "MDAwMDo=", "identitytoken": token});
-        fs::write(store.path("config.json"), json!({"auths": {&server.address: login}}).to_string()).unwrap();
+        fs::write(fixture.path("config.json"), json!({"auths": {&server.address: login}}).to_string()).unwrap();
         let mut options = PullOptions::new(format!("{}/app:1", server.address));
-        options.credentials.file = Some(store.path("config.json"));
-        store.pull_with(options, |_| ())
+        options.credentials.file = Some(fixture.path("config.json"));
+        fixture.pull_with(options, |_| ())
     };
     let message = error_message(pull("hunter2").await);
     assert!(message.contains("missing or wrong") && !message.contains("hunter2"), "{message}");
@@ -172,21 +174,23 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
 
 #[tokio::test]
 async fn retries_after_a_rate_limit() {
-    let (store, image, requests) = (TestStore::new(), small_image(), AtomicUsize::new(0));
+    let (fixture, image, manifest_requests) = (TestStore::new(), small_image(), AtomicUsize::new(0));
     let server = HttpServer::new(move |request, stream| {
-        match request.path.contains("/manifests/") && requests.fetch_add(1, Ordering::SeqCst) < 3 {
+        match request.path.contains("/manifests/") && manifest_requests.fetch_add(1, Ordering::SeqCst) < 3 {
             true => reply(stream, 429, "Retry-After: 0\r\n", b""),
             false if request.path.contains("/exhausted/") => reply(stream, 429, "Retry-After: 21600\r\n", b""),
             false => reply(stream, 200, "", &registry_response(&image, request)),
         }
     });
-    store.pull(&format!("{}/app:1", server.address)).await.unwrap();
-    assert!(error_message(store.pull(&format!("{}/exhausted:1", server.address)).await).contains("too many requests"));
+    fixture.pull(&format!("{}/app:1", server.address)).await.unwrap();
+    assert!(
+        error_message(fixture.pull(&format!("{}/exhausted:1", server.address)).await).contains("too many requests")
+    );
 }
 
 #[tokio::test]
 async fn unpacks_rootless_builder_and_zstd_chunked_layers() {
-    let (store, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     let layer = LayerBuilder::new()
         .xattr("user.overlay.impure", b"y")
         .directory("etc")
@@ -194,27 +198,27 @@ async fn unpacks_rootless_builder_and_zstd_chunked_layers() {
         .file("etc/a", b"x");
     let tar = layer.tar();
     // Drop the tar's two terminating blocks, so that the reader goes on to the frames that follow.
-    fs::write(store.path("layer"), &tar[..tar.len() - 1024]).unwrap();
-    run("zstd", &["-q", store.path("layer").to_str().unwrap()]);
-    let skippable = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];
-    let bytes = [&skippable[..], &fs::read(store.path("layer.zst")).unwrap(), &skippable].concat();
+    fs::write(fixture.path("layer"), &tar[..tar.len() - 1024]).unwrap();
+    run("zstd", &["-q", fixture.path("layer").to_str().unwrap()]);
+    let skippable_frame = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];
+    let bytes = [&skippable_frame[..], &fs::read(fixture.path("layer.zst")).unwrap(), &skippable_frame].concat();
     let built_image = build_image(vec![bytes], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
-    let manifest = store.pull(&fake.add_image("built", &built_image)).await.unwrap();
-    let etc = store.image(&manifest).directories[0].join("etc");
+    let manifest = fixture.pull(&fake.add_image("built", &built_image)).await.unwrap();
+    let etc = fixture.image(&manifest).directories[0].join("etc");
     assert_eq!(fs::read(etc.join("a")).unwrap(), b"x");
     assert!(rustix::fs::lgetxattr(&etc, "user.overlay.impure", &mut [0; 8][..]).is_err());
 }
 
 #[tokio::test]
 async fn pulls_the_baseline_cpu_variant() {
-    let (store, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
     let [high, low] = ["high", "low"].map(|name| single_layer_image(LayerBuilder::new().file(name, b"x")));
     let name = [&high, &low].map(|image| fake.add_image("many", image))[1].clone();
     let entry = |image: &BuiltImage, variant: &str| json!({"digest": Digest::compute(&image.manifest), "size": image.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::host() }});
     for baseline in ["", "v2"] {
         let index = json!({"schemaVersion": 2, "manifests": [entry(&high, "v4"), entry(&low, baseline)]});
         fake.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
-        assert_eq!(store.pull(&name).await.unwrap(), Digest::compute(&low.manifest));
+        assert_eq!(fixture.pull(&name).await.unwrap(), Digest::compute(&low.manifest));
     }
     assert_eq!(fake.request_count(&blob_path("many", &high.layers[0])), 0);
 }

@@ -16,15 +16,15 @@ use crate::http_server::{HttpServer, Request, reply};
 use crate::support::{run, write_script};
 
 /// Serves the repositories of a directory by `git http-backend`, to `me` with the password `hunter2`.
-fn git_server(temp_dir: &Path) -> HttpServer {
-    let temp_dir = temp_dir.to_owned();
+fn git_server(repositories_dir: &Path) -> HttpServer {
+    let repositories_dir = repositories_dir.to_owned();
     HttpServer::new(move |request, stream| {
         if request.header("authorization") != "Basic bWU6aHVudGVyMg==" {
             return reply(stream, 401, "WWW-Authenticate: Basic realm=\"git\"\r\n", b"");
         }
         let mut child = Command::new("git")
             .arg("http-backend")
-            .env("GIT_PROJECT_ROOT", &temp_dir)
+            .env("GIT_PROJECT_ROOT", &repositories_dir)
             .envs([("GIT_HTTP_EXPORT_ALL", "1"), ("REQUEST_METHOD", &request.method), ("PATH_INFO", &request.path)])
             .envs([("QUERY_STRING", request.query.as_str()), ("CONTENT_TYPE", request.header("content-type"))])
             .env("GIT_PROTOCOL", request.header("git-protocol"))
@@ -71,12 +71,12 @@ async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_passw
 #[tokio::test]
 async fn download_has_no_capabilities_and_only_accesses_allowed_paths() {
     let (mut allocation, tools) = (TestAlloc::new(), tempfile::tempdir().unwrap());
-    let (secret, written) = (allocation.temp_dir.path().join("secret"), allocation.local_path("written"));
+    let (secret, forbidden_file) = (allocation.temp_dir.path().join("secret"), allocation.local_path("written"));
     fs::write(&secret, "visible").unwrap();
     // A fake git that records what it can access.
-    let (secret, written_path) = (secret.display(), written.display());
+    let (secret, forbidden_path) = (secret.display(), forbidden_file.display());
     let probe = format!(
-        "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {written_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"
+        "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {forbidden_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"
     );
     write_script(&tools.path().join("git"), &probe);
     allocation.helper = tools.path().join("helper");
@@ -92,7 +92,7 @@ async fn download_has_no_capabilities_and_only_accesses_allowed_paths() {
     if landlock::RulesetAttr::handle_access(ruleset, landlock::AccessFs::Execute).is_err() {
         return nomadd_testkit::skip("the kernel has no Landlock");
     }
-    assert!(allocation.read("a/secret").is_empty() && !written.exists());
+    assert!(allocation.read("a/secret").is_empty() && !forbidden_file.exists());
     allocation.config.filesystem_isolation_extra_paths.push(format!("f:r:{secret}"));
     allocation.fetch_ok(source, "b", &[]).await;
     assert_eq!(allocation.read("b/secret"), "visible");

@@ -163,8 +163,8 @@ pub fn describe_tree(root: &Path) -> BTreeMap<String, String> {
             if kind.is_symlink() {
                 text.push_str(&format!(" -> {}", fs::read_link(&path).unwrap().display()));
             } else if kind.is_file() {
-                let content = Digest::compute(&fs::read(&path).unwrap());
-                text.push_str(&format!(" links {} time {} {content}", metadata.nlink(), metadata.mtime()));
+                let content_digest = Digest::compute(&fs::read(&path).unwrap());
+                text.push_str(&format!(" links {} time {} {content_digest}", metadata.nlink(), metadata.mtime()));
                 let mut value = [0; 64];
                 if let Ok(length) = rustix::fs::lgetxattr(&path, "security.capability", &mut value[..]) {
                     text.push_str(&format!(" capability {:?}", &value[..length]));

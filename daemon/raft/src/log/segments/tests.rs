@@ -14,7 +14,8 @@ fn open(scratch: &Scratch) -> Result<(Segments, LogContents), LogError> {
 
 fn entry(index: u64, size: usize) -> Change {
     let stored = bytes::Bytes::from(vec![index as u8; size]);
-    let entry = Entry { log_id: log_id(1, index), payload: openraft::EntryPayload::Normal(Proposal::stored(stored)) };
+    let entry =
+        Entry { log_id: log_id(1, index), payload: openraft::EntryPayload::Normal(Proposal::from_stored(stored)) };
     Change::Entry(record::encode_entry(&entry).unwrap())
 }
 
@@ -22,11 +23,11 @@ fn entry(index: u64, size: usize) -> Change {
 fn write_three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
     let (mut log, contents) = open(scratch).unwrap();
     assert!(contents.last().is_none() && contents.vote.is_none());
-    let mut ends = vec![log.end];
+    let mut ends = vec![log.end_offset];
     for batch in [0..1, 1..4, 4..6] {
         let changes: Vec<Change> = batch.map(|index| entry(index, 50)).collect();
         assert_eq!(log.write(&changes).unwrap().len(), changes.len());
-        ends.push(log.end);
+        ends.push(log.end_offset);
     }
     (log.path(1), ends)
 }
@@ -48,9 +49,9 @@ fn write_torn_at_any_byte_is_truncated_and_the_log_stays_writable() {
     let (path, ends) = write_three_batches(&scratch);
     let intact = written_bytes(&path, &ends);
     for cut in ends[2]..ends[3] {
-        for zeros in [false, true] {
+        for is_zero_padded in [false, true] {
             let mut torn = intact[..cut as usize].to_vec();
-            if zeros {
+            if is_zero_padded {
                 // The rest of the preallocated space is still zero.
                 torn.resize(intact.len() + 99, 0);
             }
@@ -106,22 +107,23 @@ fn segments_roll_over_and_a_missing_or_truncated_one_is_reported() {
     assert_eq!((last_index(&contents), contents.positions.len(), contents.vote), (Some(59), 60, Some(vote)));
     drop(log);
 
-    let second = scratch.0.join("0000000002.log");
-    let mut original = std::fs::read(&second).unwrap();
+    let second_segment = scratch.0.join("0000000002.log");
+    let mut original = std::fs::read(&second_segment).unwrap();
     original.truncate(original.iter().rposition(|byte| *byte != 0).unwrap() + 1);
-    std::fs::remove_file(&second).unwrap();
+    std::fs::remove_file(&second_segment).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::MissingSegment { number: 2, .. })));
-    std::fs::write(&second, &original[..original.len() / 2]).unwrap();
+    std::fs::write(&second_segment, &original[..original.len() / 2]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
     // Truncated exactly between two batches: the next segment's header reveals the gap.
     let salt = SegmentHeader::decode(&original).unwrap().salt;
     let first_batch_end = frame::decode_batch(&original, SEGMENT_HEADER_BYTES, salt).unwrap().end;
-    std::fs::write(&second, &original[..first_batch_end]).unwrap();
+    std::fs::write(&second_segment, &original[..first_batch_end]).unwrap();
     assert!(matches!(open(&scratch), Err(LogError::Damaged { .. })));
-    std::fs::write(&second, &original).unwrap();
+    std::fs::write(&second_segment, &original).unwrap();
 
     let (mut log, _) = open(&scratch).unwrap();
-    let first_segment = log.remove_through(30).unwrap(); assert!(first_segment > 2);
+    let first_segment = log.remove_through(30).unwrap();
+    assert!(first_segment > 2);
     drop(log);
     let (_, contents) = open(&scratch).unwrap();
     assert_eq!(

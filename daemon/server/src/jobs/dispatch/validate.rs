@@ -129,9 +129,9 @@ mod tests {
         .unwrap()
     }
 
-    fn request(meta: &[(&str, &str)], payload: usize) -> JobDispatchRequest {
+    fn request(meta: &[(&str, &str)], payload_len: usize) -> JobDispatchRequest {
         let meta = meta.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        JobDispatchRequest { meta, payload: Bytes(vec![0; payload]), ..Default::default() }
+        JobDispatchRequest { meta, payload: Bytes(vec![0; payload_len]), ..Default::default() }
     }
 
     fn error_message(parent: &Job, request: &JobDispatchRequest) -> String {

@@ -19,7 +19,7 @@ use super::*;
 struct Fixture {
     state: State,
     index: u64,
-    placed: u8,
+    placed_count: u8,
 }
 
 fn time_at(seconds: i64) -> Time {
@@ -43,7 +43,7 @@ fn with_deadline(seconds: i64) -> DrainStrategy {
 impl Fixture {
     /// A cluster of `nodes` nodes with ample capacity.
     fn new(nodes: u8) -> Self {
-        let mut fixture = Self { state: State::new(), index: 1, placed: 0 };
+        let mut fixture = Self { state: State::new(), index: 1, placed_count: 0 };
         for number in 1..=nodes {
             let mut node = Node { id: node(number), status: NodeStatus::Ready, ..Node::default() };
             node.node_resources.cpu.cpu_shares = 1_000_000;
@@ -70,7 +70,7 @@ impl Fixture {
         self.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
     }
 
-    fn plan(&mut self, job: &str, change: impl FnOnce(&mut Plan)) {
+    fn apply_plan(&mut self, job: &str, change: impl FnOnce(&mut Plan)) {
         let job = self.state.job("default", job).unwrap().clone();
         let mut plan = Plan {
             namespace: "default".into(),
@@ -84,11 +84,11 @@ impl Fixture {
     }
 
     fn place(&mut self, job: &str, node_number: u8) -> AllocationId {
-        self.placed += 1;
-        let id = AllocationId([self.placed; 16]);
+        self.placed_count += 1;
+        let id = AllocationId([self.placed_count; 16]);
         let placement =
-            Placement { id, node_id: node(node_number), index: u64::from(self.placed), ..Placement::default() };
-        self.plan(job, |plan| {
+            Placement { id, node_id: node(node_number), index: u64::from(self.placed_count), ..Placement::default() };
+        self.apply_plan(job, |plan| {
             plan.placements =
                 vec![PlacementBatch { task_group: "g".into(), placements: vec![placement], ..Default::default() }];
         });
@@ -111,8 +111,8 @@ impl Fixture {
     }
 
     fn drain(&mut self, number: u8, strategy: DrainStrategy) {
-        let set = NodeDrainSet { id: node(number), strategy: Some(strategy), ..NodeDrainSet::default() };
-        self.apply(Command::NodeDrain(set));
+        let command = NodeDrainSet { id: node(number), strategy: Some(strategy), ..NodeDrainSet::default() };
+        self.apply(Command::NodeDrain(command));
     }
 
     fn decide(&self, seconds: i64) -> Decision {
@@ -138,7 +138,7 @@ impl Fixture {
     fn stop(&mut self, id: AllocationId) {
         let job = self.state.allocation(id).unwrap().job_id.clone();
         let stop = AllocationStop { id, desired_status: DesiredStatus::Stop, ..AllocationStop::default() };
-        self.plan(&job, |plan| plan.stops = vec![stop]);
+        self.apply_plan(&job, |plan| plan.stops = vec![stop]);
     }
 
     fn healthy_count(&self, job: &str) -> i64 {
@@ -192,7 +192,7 @@ fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
     let next = AllocationId([9; 16]);
     let placements = vec![Placement { id: next, node_id: node(2), previous: disconnected, ..Placement::default() }];
     let client_status = Some(ClientStatus::Unknown);
-    fixture.plan("web", |plan| {
+    fixture.apply_plan("web", |plan| {
         plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
         plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
     });
@@ -211,7 +211,7 @@ fn with_one_disconnected(lost_after: Option<Duration>) -> (Fixture, [AllocationI
     fixture.apply(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
     let [draining, _, disconnected] = [1, 2, 3].map(|node_number| fixture.place_healthy("db", node_number));
     let client_status = Some(ClientStatus::Unknown);
-    fixture.plan("db", |plan| {
+    fixture.apply_plan("db", |plan| {
         plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
     });
     fixture.drain(1, with_deadline(60));
@@ -259,19 +259,19 @@ fn nothing_migrates_during_an_active_rollout() {
             ..Deployment::default()
         })
     };
-    fixture.plan("db", |plan| plan.deployment = deployment(7, 0, Time(0)));
+    fixture.apply_plan("db", |plan| plan.deployment = deployment(7, 0, Time(0)));
     assert_eq!(
         fixture.decide(101).migrate,
         [first].into(),
         "a rollout without placements may stay blocked indefinitely"
     );
-    fixture.plan("db", |plan| plan.deployment = deployment(8, 0, time_at(700)));
+    fixture.apply_plan("db", |plan| plan.deployment = deployment(8, 0, time_at(700)));
     fixture.stop(second);
     fixture.place_healthy("db", 4);
     assert_eq!(fixture.decide(101).migrate, BTreeSet::new(), "the update replaces the third one now");
-    fixture.plan("db", |plan| plan.deployment = deployment(8, 1, time_at(700)));
+    fixture.apply_plan("db", |plan| plan.deployment = deployment(8, 1, time_at(700)));
     assert_eq!(fixture.decide(101).migrate, [first].into(), "a canary may wait for promotion for days");
-    fixture.plan("db", |plan| plan.deployment = deployment(8, 0, time_at(700)));
+    fixture.apply_plan("db", |plan| plan.deployment = deployment(8, 0, time_at(700)));
     let mut migrations_with_status = |status| {
         let update = DeploymentStatusUpdate { deployment_id: DeploymentId([8; 16]), status, ..Default::default() };
         fixture.apply(Command::DeploymentStatus(DeploymentStatusSet { update, ..Default::default() }));
@@ -374,7 +374,7 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
         let placements = vec![Placement { id, node_id: node(2), previous, ..Placement::default() }];
         fixture.stop(previous);
         fixture.report(previous, ClientStatus::Complete, None);
-        fixture.plan("db", |plan| {
+        fixture.apply_plan("db", |plan| {
             plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
         });
         assert_eq!(fixture.decide(101).completed, [], "{number}");
@@ -407,8 +407,8 @@ fn a_stopped_job_is_left_to_the_scheduler_and_a_changed_drain_is_not_completed()
     fixture.apply(Command::NodeDrain(NodeDrainSet { id: node(1), expected_strategy, ..NodeDrainSet::default() }));
     assert_eq!(at_deadline.completed.len(), 1);
     assert_eq!(fixture.state.node(node(1)).unwrap().drain_strategy, Some(with_deadline(600)));
-    let job = JobDeregister { namespace: "default".into(), id: "web".into(), ..Default::default() };
-    fixture.apply(Command::JobDeregister(job));
+    let deregister = JobDeregister { namespace: "default".into(), id: "web".into(), ..Default::default() };
+    fixture.apply(Command::JobDeregister(deregister));
     assert_eq!(fixture.decide(161), Decision { next_deadline: Some(time_at(700)), ..Decision::default() });
 }
 
@@ -493,7 +493,7 @@ proptest! {
         for step in steps.into_iter().chain(remaining_steps) {
             let matching_ids = |fixture: &Fixture, predicate: fn(&Allocation) -> bool| {
                 let allocations = fixture.state.allocations_by_job("default", "web");
-                allocations.filter(|found| predicate(found)).map(|found| found.id).collect::<Vec<_>>()
+                allocations.filter(|allocation| predicate(allocation)).map(|allocation| allocation.id).collect::<Vec<_>>()
             };
             match step {
                 Step::Drainer => {
@@ -501,20 +501,20 @@ proptest! {
                     fixture.apply_decision(&decision);
                 }
                 Step::Scheduler(number) => {
-                    if let Some(id) = pick(matching_ids(&fixture, |found| is_marked(found) && !is_terminal(found)), number) {
+                    if let Some(id) = pick(matching_ids(&fixture, |allocation| is_marked(allocation) && !is_terminal(allocation)), number) {
                         fixture.stop(id);
                         fixture.place("web", 4);
                     }
                 }
                 Step::Healthy(number) => {
-                    let is_candidate = |found: &Allocation| !is_terminal(found) && found.deployment_status.is_none();
+                    let is_candidate = |allocation: &Allocation| !is_terminal(allocation) && allocation.deployment_status.is_none();
                     if let Some(id) = pick(matching_ids(&fixture, is_candidate), number) {
                         fixture.report(id, ClientStatus::Running, Some(true));
                     }
                 }
                 Step::Stopped(number) => {
-                    let is_candidate = |found: &Allocation| {
-                        found.desired_status.is_terminal() && !found.client_status.is_terminal()
+                    let is_candidate = |allocation: &Allocation| {
+                        allocation.desired_status.is_terminal() && !allocation.client_status.is_terminal()
                     };
                     if let Some(id) = pick(matching_ids(&fixture, is_candidate), number) {
                         fixture.report(id, ClientStatus::Complete, None);

@@ -260,7 +260,7 @@ mod tests {
         let new_evaluation = Evaluation { id, namespace, job_id: job.id.clone(), ..Evaluation::default() };
         apply(&mut reevaluated, 40, Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![new_evaluation] }));
         for command in super::super::jobs::find(&state, &expired_cutoffs) {
-            let command = super::super::jobs::retain_deleted_jobs(&reevaluated, command);
+            let command = super::super::jobs::retain_objects_of_deleted_jobs(&reevaluated, command);
             apply(&mut reevaluated, 40, command);
         }
         assert_eq!(
@@ -291,8 +291,10 @@ mod tests {
         let job = Job { kind: JobType::Batch, ..Job::default() };
         let last = Allocation { client_status: ClientStatus::Failed, ..Allocation::default() };
         let earlier = Allocation { next_allocation: FIRST, ..last.clone() };
-        let out_of_contact = Allocation { client_status: ClientStatus::Complete, ..earlier.clone() };
-        let is_result = [&last, &earlier, &out_of_contact].map(|allocation| records_batch_result(&job, allocation)); assert_eq!(is_result, [true, false, true], "a replaced allocation that completed also counts");
+        let replaced_but_complete = Allocation { client_status: ClientStatus::Complete, ..earlier.clone() };
+        let is_result =
+            [&last, &earlier, &replaced_but_complete].map(|allocation| records_batch_result(&job, allocation));
+        assert_eq!(is_result, [true, false, true], "a replaced allocation that completed also counts");
     }
 
     #[test]
@@ -320,7 +322,8 @@ mod tests {
         let is_collectable = |allocation: &Allocation, job| {
             is_allocation_collectable(&State::new(), allocation, job, at_hour(1), at_hour(1))
         };
-        let allocations = [&lost, &drained, &preempted, &failed, &replaced, &surplus]; let collectable = allocations.map(|allocation| is_collectable(allocation, Some(&job)));
+        let allocations = [&lost, &drained, &preempted, &failed, &replaced, &surplus];
+        let collectable = allocations.map(|allocation| is_collectable(allocation, Some(&job)));
         assert_eq!(collectable, [false, false, false, false, true, true]);
         assert!(is_collectable(&lost, None), "the job was purged");
         assert!(is_collectable(&lost, Some(&non_sticky_job)), "no successor inherits its disk");

@@ -10,7 +10,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     let (mut garbage, mut jobs) = (Garbage::default(), Vec::new());
     for job in state.jobs().filter(|job| is_expired(job, cutoffs) && !state.is_depended_on(job)) {
         let previous_lengths = (garbage.evaluations.len(), garbage.allocations.len());
-        if !collect(state, job, cutoffs, &mut garbage) {
+        if !add_job_objects(state, job, cutoffs, &mut garbage) {
             garbage.evaluations.truncate(previous_lengths.0);
             garbage.allocations.truncate(previous_lengths.1);
             continue;
@@ -26,7 +26,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
 
 /// Removes from a deletion the objects of jobs that still exist. Such a job was modified after the scan, and deleting
 /// its results would run its work again.
-pub(super) fn retain_deleted_jobs(state: &State, mut command: Command) -> Command {
+pub(super) fn retain_objects_of_deleted_jobs(state: &State, mut command: Command) -> Command {
     if let Command::EvaluationDelete(delete) = &mut command {
         let is_deleted = |namespace: &str, id: &str| state.job(namespace, id).is_none();
         let job_is_deleted =
@@ -44,7 +44,7 @@ fn is_expired(job: &Job, cutoffs: &Cutoffs) -> bool {
 }
 
 /// Adds all evaluations and allocations of a job. Returns false if any of them is not collectable.
-fn collect(state: &State, job: &Job, cutoffs: &Cutoffs, garbage: &mut Garbage) -> bool {
+fn add_job_objects(state: &State, job: &Job, cutoffs: &Cutoffs, garbage: &mut Garbage) -> bool {
     for evaluation in state.evaluations_by_job(&job.namespace, &job.id) {
         if !is_collectable(evaluation, cutoffs.jobs) {
             return false;

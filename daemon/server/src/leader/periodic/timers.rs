@@ -78,7 +78,7 @@ mod tests {
         Job { id: "tick".into(), periodic, job_modify_index, ..Job::default() }
     }
 
-    fn at(seconds: i64) -> Time {
+    fn time_at(seconds: i64) -> Time {
         Time(seconds * NANOS_PER_SECOND)
     }
 
@@ -95,22 +95,22 @@ mod tests {
 
     #[test]
     fn launches_delayed_by_an_election_all_run() {
-        assert_eq!(launches(&job("*/2 * * * * * *", 1), at(100), at(107)), [102, 104, 106]);
+        assert_eq!(launches(&job("*/2 * * * * * *", 1), time_at(100), time_at(107)), [102, 104, 106]);
     }
 
     #[test]
     fn launches_missed_in_a_long_outage_are_coalesced() {
-        assert_eq!(launches(&job("*/2 * * * * * *", 1), at(100), Time(at(90_001).0 + 5)), [90_001]);
+        assert_eq!(launches(&job("*/2 * * * * * *", 1), time_at(100), Time(time_at(90_001).0 + 5)), [90_001]);
     }
 
     #[test]
     fn a_new_version_resets_the_timer_and_a_stale_event_does_not() {
         let mut timers = Timers::default();
-        timers.set(&job("@hourly", 1), at(3600));
-        timers.set(&job("@hourly", 1), at(10));
-        assert_eq!(timers.next_due(), Some(at(7200)));
-        timers.set(&job("@daily", 2), at(3600));
-        assert_eq!(timers.next_due(), Some(at(86_400)));
+        timers.set(&job("@hourly", 1), time_at(3600));
+        timers.set(&job("@hourly", 1), time_at(10));
+        assert_eq!(timers.next_due(), Some(time_at(7200)));
+        timers.set(&job("@daily", 2), time_at(3600));
+        assert_eq!(timers.next_due(), Some(time_at(86_400)));
         timers.retain(|_| false);
         assert_eq!(timers.next_due(), None);
     }

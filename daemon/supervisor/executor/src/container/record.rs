@@ -28,7 +28,7 @@ const DEV: [(DevSetup, &str); 2] = [(DevSetup::Standard, "own"), (DevSetup::Unma
 const PRIVILEGED: [(PrivilegeMode, &str); 2] =
     [(PrivilegeMode::Unprivileged, "no"), (PrivilegeMode::Privileged, "yes")];
 const INIT: [(Init, &str); 2] = [(Init::Task, "task"), (Init::Minimal, "small")];
-const PIVOT: [(RootSwitch, &str); 2] = [(RootSwitch::PivotRoot, "root"), (RootSwitch::Chroot, "chroot")];
+const ROOT_SWITCH: [(RootSwitch, &str); 2] = [(RootSwitch::PivotRoot, "root"), (RootSwitch::Chroot, "chroot")];
 
 fn keyword_for<T: PartialEq>(keywords: &[(T, &'static str)], value: &T) -> &'static str {
     keywords.iter().find(|(known, _)| known == value).map_or("", |(_, keyword)| keyword)
@@ -41,7 +41,7 @@ fn push_fields(record: &mut Record, key: &str, fields: &[&[u8]]) {
     record.push_bytes(key, &if are_nul_free { fields.join(&0) } else { Vec::new() });
 }
 
-fn bytes(path: &Path) -> &[u8] {
+fn path_bytes(path: &Path) -> &[u8] {
     path.as_os_str().as_bytes()
 }
 
@@ -106,14 +106,15 @@ impl Mount {
         let MountFlags { nosuid, noexec } = flags;
         let flags = format!("{}{}", if *nosuid { "s" } else { "" }, if *noexec { "x" } else { "" });
         let (access, propagation) = (keyword_for(&ACCESS, access), keyword_for(&PROPAGATION, propagation));
-        let mut fields: Vec<&[u8]> = vec![bytes(target), access.as_bytes(), propagation.as_bytes(), flags.as_bytes()];
+        let mut fields: Vec<&[u8]> =
+            vec![path_bytes(target), access.as_bytes(), propagation.as_bytes(), flags.as_bytes()];
         let numbers: [String; 4];
         match source {
             Source::Bind { path, recursion } => {
-                fields.extend([b"bind".as_slice(), bytes(path), keyword_for(&RECURSION, recursion).as_bytes()]);
+                fields.extend([b"bind".as_slice(), path_bytes(path), keyword_for(&RECURSION, recursion).as_bytes()]);
             }
             Source::BindBeneath { directory, path } => {
-                fields.extend([b"beneath".as_slice(), bytes(directory), bytes(path)]);
+                fields.extend([b"beneath".as_slice(), path_bytes(directory), path_bytes(path)]);
             }
             Source::Tmpfs { size, mode, uid, gid } => {
                 let size = size.map_or(String::new(), |size| size.to_string());
@@ -165,7 +166,7 @@ impl NamespaceMode {
         match self {
             Self::Private => record.push(key, "own"),
             Self::Host => record.push(key, "host"),
-            Self::Path(path) => push_fields(record, key, &[b"path", bytes(path)]),
+            Self::Path(path) => push_fields(record, key, &[b"path", path_bytes(path)]),
         }
     }
 
@@ -186,7 +187,7 @@ impl Network {
         match self {
             Self::Host => record.push(key, "host"),
             Self::None => record.push(key, "none"),
-            Self::Path(path) => push_fields(record, key, &[b"path", bytes(path)]),
+            Self::Path(path) => push_fields(record, key, &[b"path", path_bytes(path)]),
         }
     }
 
@@ -282,18 +283,18 @@ impl ContainerSpec {
             init,
             streams,
             search_dirs,
-            pivot,
+            root_switch,
             apparmor,
         } = self;
-        record.push_bytes("container", bytes(root));
+        record.push_bytes("container", path_bytes(root));
         record.push("container_access", keyword_for(&ACCESS, root_access));
         for mount in mounts {
             mount.push_to(record, "container_mount");
         }
-        for (share, key) in
+        for (mode, key) in
             [(pid, "container_pid"), (ipc, "container_ipc"), (uts, "container_uts"), (cgroup, "container_cgroup")]
         {
-            share.push_to(record, key);
+            mode.push_to(record, key);
         }
         network.push_to(record);
         record.push_some("container_hostname", hostname.as_deref());
@@ -312,7 +313,7 @@ impl ContainerSpec {
         ];
         for (list, key) in lists {
             for path in list {
-                record.push_bytes(key, bytes(path));
+                record.push_bytes(key, path_bytes(path));
             }
         }
         for (name, value) in sysctl {
@@ -320,7 +321,7 @@ impl ContainerSpec {
         }
         record.push("container_dev", keyword_for(&DEV, dev));
         for Device { host, target } in devices {
-            push_fields(record, "container_device", &[bytes(host), bytes(target)]);
+            push_fields(record, "container_device", &[path_bytes(host), path_bytes(target)]);
         }
         record.push("container_shm", shm_size);
         record.push("container_privileged", keyword_for(&PRIVILEGED, privileged));
@@ -328,7 +329,7 @@ impl ContainerSpec {
         if *streams != Streams::default() {
             record.push("container_streams", keyword_for(&STREAMS, streams));
         }
-        record.push("container_pivot", keyword_for(&PIVOT, pivot));
+        record.push("container_pivot", keyword_for(&ROOT_SWITCH, root_switch));
         record.push_some("container_apparmor", apparmor.as_deref());
     }
 
@@ -376,7 +377,7 @@ impl ContainerSpec {
                 Some(value) => FieldCursor::new("container_streams", value).keyword(&STREAMS)?,
             },
             search_dirs: paths(record, "container_search"),
-            pivot: require(record, "container_pivot")?.keyword(&PIVOT)?,
+            root_switch: require(record, "container_pivot")?.keyword(&ROOT_SWITCH)?,
             apparmor: record.get_text("container_apparmor"),
         }))
     }
@@ -406,7 +407,7 @@ mod tests {
         spec.sysctl.insert("net.core.somaxconn".into(), "1 2".into());
         spec.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
         spec.search_dirs = vec!["/local".into()];
-        (spec.init, spec.pivot, spec.seccomp) = (Init::Minimal, RootSwitch::Chroot, Seccomp::Default);
+        (spec.init, spec.root_switch, spec.seccomp) = (Init::Minimal, RootSwitch::Chroot, Seccomp::Default);
         let round_trip = |spec: &ContainerSpec| {
             let mut record = Record::new("x");
             spec.push_to(&mut record);

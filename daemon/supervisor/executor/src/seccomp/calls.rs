@@ -24,7 +24,7 @@ pub const RECENT: &[c_long] = &[
 
 /// Calls that every container may use.
 #[rustfmt::skip]
-pub const ALWAYS: &[c_long] = &[
+pub const ALWAYS_ALLOWED: &[c_long] = &[
     libc::SYS_accept, libc::SYS_accept4, libc::SYS_adjtimex, libc::SYS_bind, libc::SYS_brk, libc::SYS_capget,
     libc::SYS_capset, libc::SYS_chdir, libc::SYS_clock_adjtime, libc::SYS_clock_getres, libc::SYS_clock_gettime,
     libc::SYS_clock_nanosleep, libc::SYS_close, libc::SYS_close_range, libc::SYS_connect, libc::SYS_copy_file_range,

@@ -156,33 +156,37 @@ fn compile_conditions(conditions: &[Condition]) -> Vec<BpfInstruction> {
 /// sets. Classic BPF has 32-bit registers, so the upper half of the argument is compared first.
 fn compile_condition(condition: &Condition) -> Vec<BpfInstruction> {
     let Condition { argument, comparison, mask, value } = condition;
-    let (low, high) = (ARGUMENTS_OFFSET + 8 * u32::from(*argument), ARGUMENTS_OFFSET + 8 * u32::from(*argument) + 4);
-    let half = |offset, shift: u32| -> Vec<BpfInstruction> {
+    let (low_offset, high_offset) =
+        (ARGUMENTS_OFFSET + 8 * u32::from(*argument), ARGUMENTS_OFFSET + 8 * u32::from(*argument) + 4);
+    let load_half = |offset, shift: u32| -> Vec<BpfInstruction> {
         let mask = (mask >> shift) as u32;
         let apply_mask = (mask != u32::MAX).then(|| instruction(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask));
         std::iter::once(load(offset)).chain(apply_mask).collect()
     };
-    let (upper, lower) = (half(high, 32), half(low, 0));
+    let (load_high, load_low) = (load_half(high_offset, 32), load_half(low_offset, 0));
     let (value_high, value_low) = ((value >> 32) as u32, *value as u32);
     let fail = jump_always(0);
     // The number of instructions that compare the lower half.
-    let rest = lower.len() as u8 + 2;
+    let low_half_length = load_low.len() as u8 + 2;
     let (equal, greater, greater_or_equal) = (libc::BPF_JEQ, libc::BPF_JGT, libc::BPF_JGE);
-    let (first, last) = match comparison {
+    let (compare_high, compare_low) = match comparison {
         Comparison::Equal => (vec![jump(equal, value_high, 1, 0), fail], vec![jump(equal, value_low, 1, 0), fail]),
-        Comparison::NotEqual => (vec![jump(equal, value_high, 0, rest)], vec![jump(equal, value_low, 0, 1), fail]),
+        Comparison::NotEqual => {
+            (vec![jump(equal, value_high, 0, low_half_length)], vec![jump(equal, value_low, 0, 1), fail])
+        }
         Comparison::Greater | Comparison::GreaterOrEqual => {
             let code = if *comparison == Comparison::Greater { greater } else { greater_or_equal };
-            let first = vec![jump(greater, value_high, rest + 2, 0), jump(equal, value_high, 1, 0), fail];
-            (first, vec![jump(code, value_low, 1, 0), fail])
+            let compare_high =
+                vec![jump(greater, value_high, low_half_length + 2, 0), jump(equal, value_high, 1, 0), fail];
+            (compare_high, vec![jump(code, value_low, 1, 0), fail])
         }
         Comparison::Less | Comparison::LessOrEqual => {
             let code = if *comparison == Comparison::LessOrEqual { greater } else { greater_or_equal };
-            let first = vec![jump(greater, value_high, 0, 1), fail, jump(equal, value_high, 0, rest)];
-            (first, vec![jump(code, value_low, 0, 1), fail])
+            let compare_high = vec![jump(greater, value_high, 0, 1), fail, jump(equal, value_high, 0, low_half_length)];
+            (compare_high, vec![jump(code, value_low, 0, 1), fail])
         }
     };
-    [upper, first, lower, last].concat()
+    [load_high, compare_high, load_low, compare_low].concat()
 }
 
 /// Groups consecutive system call numbers that have the same action.
@@ -219,9 +223,13 @@ mod tests {
         for (comparison, holds) in comparisons {
             for value in values {
                 let condition = Condition { argument: 2, comparison, mask: u64::MAX, value };
-                let always = Condition { argument: 0, comparison: Comparison::Equal, mask: 0xf0, value: 0x10 };
+                let first_argument_condition =
+                    Condition { argument: 0, comparison: Comparison::Equal, mask: 0xf0, value: 0x10 };
                 let rule = |conditions, action| Rule { number: 9, conditions, action };
-                let rules = vec![rule(vec![always, condition], ALLOW), rule(vec![condition], libc::SECCOMP_RET_LOG)];
+                let rules = vec![
+                    rule(vec![first_argument_condition, condition], ALLOW),
+                    rule(vec![condition], libc::SECCOMP_RET_LOG),
+                ];
                 let program = Filter { default: RETURN_EPERM, rules }.compile().unwrap();
                 for argument in values {
                     let action = |first| interpret(&program, 9, [first, 0, argument, 0, 0, 0]);

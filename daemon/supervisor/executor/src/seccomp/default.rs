@@ -23,8 +23,10 @@ pub const CAP_SYS_ADMIN: u32 = 21;
 pub fn default_filter(capabilities: &BTreeSet<u32>) -> Filter {
     let allow_if = |number: c_long, conditions| Rule { number: number as u32, conditions, action: ALLOW };
     let capability_calls = calls::WITH_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
-    let allowed =
-        calls::ALWAYS.iter().chain(calls::RECENT).chain(capability_calls.flat_map(|(_, numbers)| numbers.iter()));
+    let allowed = calls::ALWAYS_ALLOWED
+        .iter()
+        .chain(calls::RECENT)
+        .chain(capability_calls.flat_map(|(_, numbers)| numbers.iter()));
     let mut rules: Vec<Rule> = allowed.map(|number| allow_if(*number, Vec::new())).collect();
     if capabilities.contains(&CAP_SYS_ADMIN) {
         rules.extend([libc::SYS_clone, libc::SYS_clone3].map(|number| allow_if(number, Vec::new())));

@@ -102,10 +102,10 @@ async fn host_device_nodes_are_usable_but_not_modifiable() {
         return;
     }
     let host = TestHost::new();
-    let temp_dir = host.temp_dir.join("devices");
-    fs::create_dir(&temp_dir).unwrap();
+    let device_directory = host.temp_dir.join("devices");
+    fs::create_dir(&device_directory).unwrap();
     let configure = |container: &mut ContainerSpec| {
-        container.devices = vec![Device { host: temp_dir, target: "/dev/folder".into() }];
+        container.devices = vec![Device { host: device_directory, target: "/dev/folder".into() }];
     };
     let script = "chmod 666 /dev/null 2>/dev/null || echo kept; mknod /dev/folder/x c 1 5 2>/dev/null || echo none";
     assert_eq!(run_in_container(&host, script, configure).await, "kept\nnone\n");
@@ -145,11 +145,11 @@ async fn a_root_whose_proc_is_a_link_is_rejected() {
     symlink("/s/p", root.join("proc")).unwrap();
     symlink("/real", root.join("s/p")).unwrap();
     // With this mounted over the symlink, the /proc masks would miss their targets.
-    let cover = |container: &mut ContainerSpec| {
+    let mount_over_symlink = |container: &mut ContainerSpec| {
         let source = Source::Tmpfs { size: None, mode: 0o755, uid: 0, gid: 0 };
         container.mounts.push(Mount { source, ..Mount::bind("", "/s", Access::ReadWrite) });
     };
-    let error = host.start_error(container_spec(&host, "web", "true", cover)).await.error_chain();
+    let error = host.start_error(container_spec(&host, "web", "true", mount_over_symlink)).await.error_chain();
     assert!(error.contains("mount proc at /proc (the root must have a directory there, not a link)"), "{error}");
 }
 
@@ -174,12 +174,12 @@ async fn a_working_directory_in_the_root_of_another_process_is_rejected() {
     }
     let host = TestHost::new();
     // In the host's PID namespace, another container's root is reachable through a /proc symlink.
-    let other = host.direct.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
-    let pid = other.pid().unwrap();
+    let other_task = host.direct.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
+    let pid = other_task.pid().unwrap();
     let mut spec = container_spec(&host, "web", "pwd; ls", |container| container.namespaces.pid = NamespaceMode::Host);
     spec.working_directory = format!("/proc/{pid}/root").into();
     let error = host.start_error(spec).await.error_chain();
-    other.kill().await.unwrap();
+    other_task.kill().await.unwrap();
     assert!(error.contains("/root"), "{error}");
 }
 

@@ -93,7 +93,7 @@ async fn libcontainer_failure_reports_its_cause_and_leaves_other_tasks_running()
         return;
     }
     let host = TestHost::new();
-    let other = host.direct.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
+    let other_task = host.direct.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
     for (name, value) in [("kernel.shmmni", "many"), ("vm.no_such_setting", "1")] {
         let configure = |container: &mut ContainerSpec| container.sysctl = [(name.to_owned(), value.to_owned())].into();
         let error = host.start_error(container_spec(&host, "web", "true", configure)).await;
@@ -104,8 +104,8 @@ async fn libcontainer_failure_reports_its_cause_and_leaves_other_tasks_running()
         assert!(!error.is_recoverable());
         assert_cleaned_up(&host, &[]);
     }
-    assert!(is_alive(other.pid().unwrap()));
-    with_timeout(other.destroy()).await;
+    assert!(is_alive(other_task.pid().unwrap()));
+    with_timeout(other_task.destroy()).await;
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     exact("sprig_buildCustomCert", 2, |c| {
         let decode = |index| Ok(Value::from_bytes(decode_base64(&STANDARD, c.str(index)?)?).to_string());
         let pair = certificate_record(&decode(0)?, &decode(1)?);
-        issuer(&pair).map(|_| pair)
+        parse_issuer(&pair).map(|_| pair)
     }),
     exact("sprig_genCAWithKey", 3, |c| {
         let mut params = certificate_params(c.str(0)?, Vec::new(), c.count(1)?)?;
@@ -40,7 +40,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     exact("sprig_genSelfSignedCertWithKey", 5, |c| self_signed(&leaf_params(c)?, c.str(4)?)),
     exact("sprig_genSignedCertWithKey", 6, |c| {
-        let signed = leaf_params(c)?.signed_by(&parse_key(c.str(5)?)?, &issuer(c.value(4))?).map_err(CallError::new)?;
+        let signed =
+            leaf_params(c)?.signed_by(&parse_key(c.str(5)?)?, &parse_issuer(c.value(4))?).map_err(CallError::new)?;
         Ok(certificate_record(&signed.pem(), c.str(5)?))
     }),
 ];
@@ -53,9 +54,9 @@ fn parse_key(pem: &str) -> CallResult<KeyPair> {
     KeyPair::from_pem(pem).map_err(|_| CallError::new("the key must be PEM in PKCS #8 (BEGIN PRIVATE KEY)"))
 }
 
-fn issuer(pair: &Value) -> CallResult<Issuer<'static, KeyPair>> {
-    let Some((certificate, key_pem)) = pair.field("Cert").zip(pair.field("Key")) else {
-        fail!("expected a certificate, got {}", pair.type_name());
+fn parse_issuer(record: &Value) -> CallResult<Issuer<'static, KeyPair>> {
+    let Some((certificate, key_pem)) = record.field("Cert").zip(record.field("Key")) else {
+        fail!("expected a certificate, got {}", record.type_name());
     };
     Issuer::from_ca_cert_pem(&certificate.to_string(), parse_key(&key_pem.to_string())?).map_err(CallError::new)
 }

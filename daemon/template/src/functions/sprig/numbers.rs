@@ -2,7 +2,7 @@
 
 use super::random_below;
 use crate::error::{CallResult, fail};
-use crate::functions::numbers::{division_result, sequence};
+use crate::functions::numbers::{int_or_division_error, sequence};
 use crate::functions::{Call, Function, between, exact, variadic};
 use crate::value::Value;
 
@@ -18,8 +18,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     variadic("sprig_add", 0, |c| fold_ints(c, i64::wrapping_add)),
     exact("sprig_add1", 1, |c| Ok(to_int(c.value(0)).wrapping_add(1).into())),
     exact("sprig_sub", 2, |c| fold_ints(c, i64::wrapping_sub)),
-    exact("sprig_div", 2, |c| division_result(to_int(c.value(0)).checked_div(to_int(c.value(1))))),
-    exact("sprig_mod", 2, |c| division_result(to_int(c.value(0)).checked_rem(to_int(c.value(1))))),
+    exact("sprig_div", 2, |c| int_or_division_error(to_int(c.value(0)).checked_div(to_int(c.value(1))))),
+    exact("sprig_mod", 2, |c| int_or_division_error(to_int(c.value(0)).checked_rem(to_int(c.value(1))))),
     variadic("sprig_mul", 1, |c| fold_ints(c, i64::wrapping_mul)),
     variadic("sprig_max", 1, |c| fold_ints(c, i64::max)),
     variadic("sprig_biggest", 1, |c| fold_ints(c, i64::max)),
@@ -54,8 +54,10 @@ fn to_int(value: &Value) -> i64 {
     match (value, value.as_str()) {
         (Value::Int(number), _) => *number,
         (_, Some(text)) => {
-            let integer_part =
-                text.split_once('.').filter(|(_, zeros)| zeros.bytes().all(|b| b == b'0')).map_or(text, |(w, _)| w);
+            let integer_part = text
+                .split_once('.')
+                .filter(|(_, zeros)| zeros.bytes().all(|b| b == b'0'))
+                .map_or(text, |(integer, _)| integer);
             let prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)];
             let prefixed =
                 prefixes.into_iter().find_map(|(prefix, radix)| Some((integer_part.strip_prefix(prefix)?, radix)));

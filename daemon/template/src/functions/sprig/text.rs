@@ -175,9 +175,9 @@ fn to_strings(value: &Value) -> Vec<String> {
     items.iter().filter(|item| **item != Value::Nil).map(Value::to_string).collect()
 }
 
-fn format_each(call: &Call<'_>, layout: &str) -> CallResult {
+fn format_each(call: &Call<'_>, format_string: &str) -> CallResult {
     let texts = to_strings(&Value::list(call.arguments)).into_iter();
-    let formatted = texts.map(|text| Ok(printf::format(layout, &[text.into()])?.to_string()));
+    let formatted = texts.map(|text| Ok(printf::format(format_string, &[text.into()])?.to_string()));
     Ok(formatted.collect::<CallResult<Vec<_>>>()?.join(" ").into())
 }
 

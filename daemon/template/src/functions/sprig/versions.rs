@@ -57,13 +57,15 @@ fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
     let mut all_match = true;
     while !rest.is_empty() {
         let (is_match, after) = match rest {
-            [low, "-", high, after @ ..] => (matches(">=", low, version)? && matches("<=", high, version)?, after),
+            [low, "-", high, after @ ..] => {
+                (matches_term(">=", low, version)? && matches_term("<=", high, version)?, after)
+            }
             [operator, bound, after @ ..] if operator.chars().all(is_operator) => {
-                (matches(operator, bound, version)?, after)
+                (matches_term(operator, bound, version)?, after)
             }
             [term, after @ ..] => {
                 let (operator, bound) = term.split_at(term.find(|c| !is_operator(c)).unwrap_or(term.len()));
-                (matches(operator, bound, version)?, after)
+                (matches_term(operator, bound, version)?, after)
             }
             [] => break,
         };
@@ -73,7 +75,7 @@ fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
     Ok(all_match)
 }
 
-fn matches(operator: &str, bound: &str, version: &Version) -> CallResult<bool> {
+fn matches_term(operator: &str, bound: &str, version: &Version) -> CallResult<bool> {
     let bound = bound.trim_start_matches('v');
     // A bound with a pre-release admits the pre-releases of every version, not only of its own.
     if bound.contains('-') && operator.starts_with(['<', '>']) {

@@ -25,7 +25,7 @@ fn with_utc_times(text: String, times: &[&str]) -> String {
 }
 
 fn web_allocation() -> AllocationView {
-    let event = |kind: &str, time: i64, details| json!({"Type": kind, "Time": NOW - time * SECOND, "Details": details});
+    let event = |kind: &str, seconds_ago: i64, details| json!({"Type": kind, "Time": NOW - seconds_ago * SECOND, "Details": details});
     let mut view = AllocationView {
         allocation: serde_json::from_value(json!({
             "ID": "de10d033-0dbc-5395-bfa9-6f2251e35b93", "EvalID": "435e6386-ac4d-e51b-724b-52b1046e1c23",
@@ -107,10 +107,7 @@ Recent Events:";
         "Task Setup  Building Task Directory",
         "Received    Task received by client",
     ];
-    assert!(
-        lines.iter().zip(suffixes).all(|(line, suffix)| line.ends_with(suffix)) && lines.len() == 3,
-        "{events}"
-    );
+    assert!(lines.iter().zip(suffixes).all(|(line, suffix)| line.ends_with(suffix)) && lines.len() == 3, "{events}");
 }
 
 #[test]

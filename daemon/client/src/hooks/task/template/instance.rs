@@ -52,7 +52,7 @@ pub(super) struct TemplateInstance {
     request: Request,
     destination: PathBuf,
     permissions: Permissions,
-    wait: Debounce,
+    debounce: Debounce,
     access: TaskAccess,
     watches: BTreeMap<DataKey, Watch>,
     secrets: BTreeMap<SecretQuery, SecretWatch>,
@@ -85,7 +85,7 @@ impl TemplateInstance {
                 .sandbox
                 .resolve_destination(&context.host_environment.interpolate(&block.dest_path))?,
             permissions: Permissions::from_template(&block)?,
-            wait: Debounce::from_template(&block, &context.settings),
+            debounce: Debounce::from_template(&block, &context.settings),
             access: TaskAccess::new(&context.catalog, context.task.alloc().id(), context.task.name()),
             watches: BTreeMap::new(),
             secrets: BTreeMap::new(),
@@ -146,7 +146,7 @@ impl TemplateInstance {
         let first_change_at = *self.changed_at.get_or_insert(now);
         let is_complete = self.is_written() && self.missing.is_empty();
         self.render_at =
-            Some(if is_complete { (now + self.wait.min).min(first_change_at + self.wait.max) } else { now });
+            Some(if is_complete { (now + self.debounce.min).min(first_change_at + self.debounce.max) } else { now });
     }
 
     pub async fn poll_files(&mut self, context: &TemplateContext) {
@@ -250,8 +250,8 @@ impl TemplateInstance {
         let is_bind_mounted = context.task.bind_sources().iter().any(|source| normalize(source) == host_path);
         let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
         let output = OutputFile { path: self.destination.clone(), content, permissions: self.permissions, replace };
-        let random = context.task.alloc().runtime().seeds.seed();
-        let changed = context.task.alloc().pool().run(move || files::write(&sandbox, &output, random)).await?;
+        let random_suffix = context.task.alloc().runtime().seeds.seed();
+        let changed = context.task.alloc().pool().run(move || files::write(&sandbox, &output, random_suffix)).await?;
         let changed = changed.map_err(|error| {
             if files::is_escape_error(&error) {
                 BlockErrorKind::Escapes("destination")

@@ -37,7 +37,7 @@ enum Phase {
 }
 
 pub(super) struct Watcher {
-    build_template_context: TemplateContext,
+    context: TemplateContext,
     templates: Vec<TemplateInstance>,
     phase: Phase,
     /// The templates whose file has changed and whose `change_mode` has not been applied. It is persisted across agent
@@ -66,7 +66,7 @@ impl Watcher {
         let saved: BTreeSet<usize> = task.load_state().await.ok().flatten().unwrap_or_default();
         Ok(Self {
             pending_changes: saved.into_iter().filter(|index| *index < templates.len()).collect(),
-            build_template_context: template_context,
+            context: template_context,
             templates,
             phase: Phase::FirstRender,
             change_mode_at: None,
@@ -79,7 +79,7 @@ impl Watcher {
 
     /// Brings the files up to date for a new process. Only the first render, and `render_templates`, wait for data.
     pub async fn prepare_start(&mut self) -> Result<(), BlockError> {
-        if self.build_template_context.task.definition().restart_policy.is_some_and(|policy| policy.render_templates) {
+        if self.context.task.definition().restart_policy.is_some_and(|policy| policy.render_templates) {
             self.phase = Phase::FirstRender;
         }
         if self.phase == Phase::FirstRender {
@@ -96,7 +96,7 @@ impl Watcher {
         self.templates.iter_mut().for_each(TemplateInstance::reset);
         loop {
             for template in self.templates.iter_mut().filter(|template| template.render_at.is_some()) {
-                let result = template.refresh(&self.build_template_context).await;
+                let result = template.refresh(&self.context).await;
                 result.map_err(|kind| BlockError { destination: template.block.dest_path.clone(), kind })?;
             }
             self.update_missing();
@@ -113,7 +113,7 @@ impl Watcher {
     pub async fn adopt(&mut self) {
         self.phase = Phase::Watching;
         for index in 0..self.templates.len() {
-            if let Err(kind) = self.templates[index].adopt(&self.build_template_context).await {
+            if let Err(kind) = self.templates[index].adopt(&self.context).await {
                 self.report_error(index, kind).await;
             }
         }
@@ -128,7 +128,7 @@ impl Watcher {
                 self.templates.iter().map(|template| &template.block).filter(|block| block.change_mode == "script");
             let scripts =
                 blocks.filter_map(|block| block.change_script.as_ref()).filter(|script| script.run_on_first_render);
-            change_mode::run_scripts(&self.build_template_context.task, scripts.collect()).await;
+            change_mode::run_scripts(&self.context.task, scripts.collect()).await;
         }
         loop {
             self.wait().await;
@@ -143,7 +143,7 @@ impl Watcher {
             }
             if self.change_mode_at.is_some_and(|deadline| deadline <= Instant::now()) {
                 let blocks: Vec<_> = self.pending_changes.iter().map(|index| &self.templates[*index].block).collect();
-                change_mode::apply(&self.build_template_context.task, &blocks).await;
+                change_mode::apply(&self.context.task, &blocks).await;
                 self.clear_pending_changes().await;
             }
         }
@@ -156,7 +156,7 @@ impl Watcher {
             if !self.templates[index].render_at.is_some_and(&is_due) {
                 continue;
             }
-            match self.templates[index].refresh(&self.build_template_context).await {
+            match self.templates[index].refresh(&self.context).await {
                 Ok(has_changed) => {
                     self.failures.remove(&index);
                     changed.extend(has_changed.then_some(index));
@@ -189,12 +189,12 @@ impl Watcher {
         }
         let now = Instant::now();
         if self.report_missing_at.take_if(|deadline| *deadline <= now).is_some() {
-            self.build_template_context.task.emit(TaskEventKind::Template, describe_missing(&self.missing)).await;
+            self.context.task.emit(TaskEventKind::Template, describe_missing(&self.missing)).await;
         }
         if poll_at.is_some_and(|deadline| deadline <= now) {
             self.poll_files_at = now + FILE_POLL_INTERVAL;
             for template in &mut self.templates {
-                template.poll_files(&self.build_template_context).await;
+                template.poll_files(&self.context).await;
             }
         }
     }
@@ -218,23 +218,20 @@ impl Watcher {
     async fn report_error(&mut self, index: usize, kind: BlockErrorKind) {
         let message = BlockError { destination: self.templates[index].block.dest_path.clone(), kind }.to_string();
         if self.failures.insert(index, message.clone()).as_ref() != Some(&message) {
-            self.build_template_context
-                .task
-                .emit(TaskEventKind::Template, format!("{message}; the file keeps its content"))
-                .await;
+            self.context.task.emit(TaskEventKind::Template, format!("{message}; the file keeps its content")).await;
         }
     }
 
     /// A later template wins over an earlier one.
     fn publish_environment(&self) {
-        self.build_template_context
+        self.context
             .task
             .set_environment(self.templates.iter().flat_map(|template| template.variables.clone()).collect());
     }
 
     fn schedule_change_mode(&mut self) {
         let splay = self.pending_changes.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
-        let seeds = &self.build_template_context.task.alloc().runtime().seeds;
+        let seeds = &self.context.task.alloc().runtime().seeds;
         self.change_mode_at = self.change_mode_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
     }
 
@@ -248,8 +245,8 @@ impl Watcher {
     }
 
     async fn save_pending_changes(&self, indexes: BTreeSet<usize>) {
-        if let Err(error) = self.build_template_context.task.save_state(indexes).await {
-            tracing::warn!(%error, task = %self.build_template_context.task.name(), "cannot record which templates have changed");
+        if let Err(error) = self.context.task.save_state(indexes).await {
+            tracing::warn!(%error, task = %self.context.task.name(), "cannot record which templates have changed");
         }
     }
 }

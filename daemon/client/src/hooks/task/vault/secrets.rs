@@ -141,15 +141,15 @@ impl Renewer {
     async fn renew_while_possible(&self, secret: &mut Secret) {
         let (clock, mut token) = (&self.task.alloc().runtime().clock, self.token.clone());
         loop {
-            let due = secret.lease.next_action();
-            let (LeaseAction::Renew(due_at) | LeaseAction::Replace(due_at)) = due else { return pending().await };
+            let action = secret.lease.next_action();
+            let (LeaseAction::Renew(due_at) | LeaseAction::Replace(due_at)) = action else { return pending().await };
             let token_replaced =
                 async { token.wait_for(|token| secret.expires_with_token() && *token != secret.token).await.is_ok() };
             tokio::select! {
                 true = token_replaced => return,
                 () = tokio::time::sleep(due_at.since(clock.now()).to_std()) => {}
             }
-            if matches!(due, LeaseAction::Replace(_)) {
+            if matches!(action, LeaseAction::Replace(_)) {
                 return;
             }
             let mut retry = HookRetry::new();

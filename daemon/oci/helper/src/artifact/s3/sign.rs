@@ -74,20 +74,26 @@ impl Credentials {
         headers.insert("x-amz-content-sha256".to_owned(), empty_payload_hash.clone());
         headers.insert("x-amz-date".to_owned(), time.clone());
         headers.extend(self.session_token.clone().map(|token| ("x-amz-security-token".to_owned(), token)));
-        let names = headers.keys().map(String::as_str).collect::<Vec<_>>().join(";");
-        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-        let canonical =
-            format!("GET\n{}\n{}\n{lines}\n{names}\n{empty_payload_hash}", url.path(), url.query().unwrap_or_default());
+        let signed_headers = headers.keys().map(String::as_str).collect::<Vec<_>>().join(";");
+        let canonical_headers: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let canonical_request = format!(
+            "GET\n{}\n{}\n{canonical_headers}\n{signed_headers}\n{empty_payload_hash}",
+            url.path(),
+            url.query().unwrap_or_default()
+        );
         let scope = [&time[..8], region, "s3", "aws4_request"];
-        let text =
-            format!("AWS4-HMAC-SHA256\n{time}\n{}\n{}", scope.join("/"), Digest::compute(canonical.as_bytes()).hex());
+        let text = format!(
+            "AWS4-HMAC-SHA256\n{time}\n{}\n{}",
+            scope.join("/"),
+            Digest::compute(canonical_request.as_bytes()).hex()
+        );
         let mac = |key: Vec<u8>, text: &str| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
         };
         let signature =
             to_hex(&mac(scope.into_iter().fold(format!("AWS4{}", self.secret_access_key).into_bytes(), mac), &text));
         let value = format!(
-            "AWS4-HMAC-SHA256 Credential={}/{}, SignedHeaders={names}, Signature={signature}",
+            "AWS4-HMAC-SHA256 Credential={}/{}, SignedHeaders={signed_headers}, Signature={signature}",
             self.access_key_id,
             scope.join("/")
         );

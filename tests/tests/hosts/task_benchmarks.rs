@@ -20,7 +20,7 @@ const TASKS: usize = 200;
 const STARTED_PIPE: &str = "/lab/own/pipe/started";
 
 /// Capacity for many tasks on any machine. `/lab/own/cni` precedes the real directories of CNI plugins.
-const AGENT: &str = r#"server {
+const AGENT_CONFIG: &str = r#"server {
   enabled = true
 }
 client {
@@ -61,7 +61,7 @@ fn measured_tasks() {
 }
 
 async fn measure_tasks(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     std::fs::write(host.path("timed"), TIMING_WRAPPER).unwrap();
     let install = "for name in bridge firewall portmap; do install -m 755 /lab/own/timed /lab/own/cni/$name; done";
     host.sh(&format!("mkdir /lab/own/cni /lab/own/pipe && mkfifo -m 666 {STARTED_PIPE} && {install}")).await;
@@ -137,9 +137,9 @@ async fn measure_start_latency(host: &SystemdHost, label: &str, image: Option<&s
     let goal = match (image, network) {
         (None, _) => 40.0,
         (Some(_), "bridge") => {
-            let mean =
+            let mean_cni_time_command =
                 format!("awk '{{ all += $1 }} END {{ print all / 1e6 / {} }}' /lab/own/took", WARM_UP_JOBS + JOBS);
-            150.0 + host.sh(&mean).await.trim().parse::<f64>().unwrap()
+            150.0 + host.sh(&mean_cni_time_command).await.trim().parse::<f64>().unwrap()
         }
         (Some(_), _) => 150.0,
     };
@@ -151,9 +151,9 @@ async fn measure_start_latency(host: &SystemdHost, label: &str, image: Option<&s
 const IDLE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Proportional memory of processes in MB: total (`Pss`) or anonymous (`Pss_Anon`).
-async fn memory_mb(host: &SystemdHost, pids: &str, kind: &str) -> f64 {
+async fn memory_mb(host: &SystemdHost, pids: &str, field: &str) -> f64 {
     let files: Vec<String> = pids.split_whitespace().map(|pid| format!("/proc/{pid}/smaps_rollup")).collect();
-    let sum = format!("awk '/^{kind}:/ {{ all += $2 }} END {{ print all * 1024 / 1e6 }}' {}", files.join(" "));
+    let sum = format!("awk '/^{field}:/ {{ all += $2 }} END {{ print all * 1024 / 1e6 }}' {}", files.join(" "));
     host.sh(&sum).await.trim().parse().unwrap()
 }
 
@@ -172,13 +172,13 @@ async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Optio
         .await;
         // Memory that only the starts needed is released by then.
         tokio::time::sleep(IDLE_PERIOD).await;
-        let agent = host.unit_property("nomadd", "MainPID").await;
-        agent_memory.push(memory_mb(host, &agent, "Pss").await);
-        agent_anon_memory.push(memory_mb(host, &agent, "Pss_Anon").await);
-        let executors = host.sh("systemctl show --value -p MainPID '*.*.*.*.*.service'").await;
-        executor_memory.push(memory_mb(host, &executors, "Pss").await / TASKS as f64);
+        let agent_pid = host.unit_property("nomadd", "MainPID").await;
+        agent_memory.push(memory_mb(host, &agent_pid, "Pss").await);
+        agent_anon_memory.push(memory_mb(host, &agent_pid, "Pss_Anon").await);
+        let executor_pids = host.sh("systemctl show --value -p MainPID '*.*.*.*.*.service'").await;
+        executor_memory.push(memory_mb(host, &executor_pids, "Pss").await / TASKS as f64);
 
-        let before = host.sh("pgrep -x sleep").await;
+        let pids_before = host.sh("pgrep -x sleep").await;
         let started_at = Instant::now();
         host.sh("systemctl restart nomadd").await;
         for id in &ids {
@@ -191,7 +191,7 @@ async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Optio
             .await;
         }
         adoption_times.push(started_at.elapsed().as_secs_f64());
-        assert_eq!(host.sh("pgrep -x sleep").await, before, "a task was restarted");
+        assert_eq!(host.sh("pgrep -x sleep").await, pids_before, "a task was restarted");
         purge(host, "many").await;
     }
     let (rate_goal, executor_memory_goal) = if image.is_some() { (25.0, 2.0) } else { (80.0, 1.0) };
@@ -203,7 +203,7 @@ async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Optio
 }
 
 async fn measure_logs(lab: Lab) {
-    let host = boot(&lab, AGENT).await;
+    let host = boot(&lab, AGENT_CONFIG).await;
     host.sh(&format!("mkdir /lab/own/pipe && mkfifo -m 666 {STARTED_PIPE}")).await;
     for (id, script, amount, unit, goal) in [
         ("lines", "seq 1 10000000", 10_000_000.0, "lines/s", 100_000.0),
@@ -241,9 +241,9 @@ async fn measure_logs(lab: Lab) {
             f64::NAN,
         ),
     ] {
-        let rate = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
-        let journal = format!("journalctl --sync && journalctl -q -o short-unix {journal_match}");
-        let arrival_rate = host.sh(&format!("{journal} | {rate}")).await.trim().parse().unwrap();
+        let rate_command = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
+        let journal_command = format!("journalctl --sync && journalctl -q -o short-unix {journal_match}");
+        let arrival_rate = host.sh(&format!("{journal_command} | {rate_command}")).await.trim().parse().unwrap();
         print_row(label, "lines/s", "higher", vec![arrival_rate], goal);
     }
 }
