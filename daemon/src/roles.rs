@@ -111,7 +111,7 @@ impl ServerRole {
                 runtime,
             );
         }
-        Ok(Self { server, raft, recovered, rpc_service, gossip: gossip, gossip_encrypted })
+        Ok(Self { server, raft, recovered, rpc_service, gossip, gossip_encrypted })
     }
 
     /// Leaves gracefully: transfers leadership and announces the departure.

@@ -145,7 +145,7 @@ fn is_deterministic(seed: u64) -> bool {
 fn main() -> ExitCode {
     catch_panics();
     self_test();
-    let (mut count, mut first, mut mutant, mut quiet) = (None, None, None, false);
+    let (mut count, mut first, mut mutant) = (None, None, None);
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
         let mut number = || arguments.next().and_then(|value| value.parse::<u64>().ok());

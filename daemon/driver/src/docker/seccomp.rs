@@ -135,12 +135,10 @@ fn compile_profile(text: &[u8], target: ProfileTarget<'_>) -> Result<Seccomp, St
             };
             match has_repeated_argument {
                 // As in Docker, several conditions on one argument become separate rules.
-                true => rules.extend(conditions.iter().map(|single| Rule {
-                    number,
-                    conditions: vec![*single],
-                    action: action,
-                })),
-                false => rules.push(Rule { number, conditions: conditions.clone(), action: action }),
+                true => {
+                    rules.extend(conditions.iter().map(|single| Rule { number, conditions: vec![*single], action }))
+                }
+                false => rules.push(Rule { number, conditions: conditions.clone(), action }),
             }
         }
     }
