@@ -58,7 +58,7 @@ fn the_state_of_every_release_is_read_correctly() {
         "state",
         &[sample],
         |(_, changes, assigned, progress)| {
-            let dir = TempDir::new("kept");
+            let dir = TempDir::new("compat");
             let store = Store::open(dir.path()).unwrap();
             std::fs::write(dir.path().join("node"), node).unwrap();
             store.put_metadata(changes).unwrap();
@@ -67,7 +67,7 @@ fn the_state_of_every_release_is_read_correctly() {
             pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())))
         },
         |bytes| {
-            let dir = TempDir::new("kept");
+            let dir = TempDir::new("compat");
             unpack(bytes, dir.path());
             let found = read(dir.path());
             // A silently ignored field would be missing when the state is written again.
@@ -87,13 +87,13 @@ fn the_state_of_every_release_is_read_correctly() {
         "checks",
         &[SavedChecks { states, never_passed: vec!["b".to_owned()] }],
         |checks| {
-            let dir = TempDir::new("kept");
+            let dir = TempDir::new("compat");
             std::fs::create_dir_all(dir.path().join(&subdirectory)).unwrap();
             Store::open(dir.path()).unwrap().put_hook_state(&key, checks).unwrap();
             pack(&[(file.as_str(), std::fs::read(dir.path().join(&file)).unwrap())])
         },
         |bytes| {
-            let dir = TempDir::new("kept");
+            let dir = TempDir::new("compat");
             unpack(bytes, dir.path());
             Store::open(dir.path()).unwrap().hook_state(&key).unwrap().unwrap()
         },

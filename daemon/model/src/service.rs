@@ -1,4 +1,4 @@
-//! The canonical service and its checks.
+//! A job's service and its checks, with defaults applied.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
-//! Random seeds and ids: from the system, or a fixed sequence for simulations.
+//! Random numbers and ids: seeded by the system, or a fixed sequence for simulations.
 //!
 //! Not for secrets: keys come from `ring`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A source of seeds. Clones draw from the same sequence.
+/// A source of random numbers. Clones draw from the same sequence.
 #[derive(Clone, Debug)]
 pub struct Seeds(Arc<AtomicU64>);
 

@@ -1,4 +1,4 @@
-//! The key of a job: its namespace and ID.
+//! The key of a job, variable or volume: its namespace and ID.
 //!
 //! `JobKeyRef` allows lookups by borrowed strings, without allocating.
 

@@ -65,17 +65,17 @@ fn roles(pool: &HostPool) -> Vec<String> {
 async fn server_role_requires_a_record_signed_with_a_root_key() {
     let keys = [server_key(7)];
     let [server, client, self_signed, impersonator] =
-        [host("server").await, host("client").await, host("self-signed").await, host("copying").await];
+        [host("server").await, host("client").await, host("self-signed").await, host("impersonator").await];
     let genuine = record(&server, &root_key(1));
     server.apply(credentials(&keys, genuine.clone())).await.unwrap();
     client.apply(credentials(&keys, None)).await.unwrap();
     self_signed.apply(credentials(&keys, record(&self_signed, &root_key(2)))).await.unwrap();
-    let copy = ServerRecord { member: "copying".to_owned(), ..genuine.clone().unwrap() };
+    let copy = ServerRecord { member: "impersonator".to_owned(), ..genuine.clone().unwrap() };
     impersonator.apply(credentials(&keys, Some(copy))).await.unwrap();
     for member in [&self_signed, &impersonator, &client] {
         wait_until(async || member.join(&[server.address()]).await).await;
     }
-    wait_until(async || roles(&client) == ["copying client", "self-signed client", "server server"]).await;
+    wait_until(async || roles(&client) == ["impersonator client", "self-signed client", "server server"]).await;
     assert_eq!(client.servers(), [genuine.unwrap()]);
 
     // A new client needs no key to locate servers, and a registered client rejects records that no root key signed.
