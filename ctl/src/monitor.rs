@@ -134,7 +134,7 @@ fn print_final_status(context: &Context, evaluation: &Evaluation, length: IdLeng
     line.push_str(" but failed to place all allocations:");
     print_heading(context, &line);
     for (group, metric) in &evaluation.failed_tg_allocs {
-        print_detail(&placement::headline(group, metric));
+        print_detail(&placement::summary_line(group, metric));
         for reason in placement::reasons(metric, "      ") {
             println!("{reason}");
         }

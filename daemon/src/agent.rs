@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nomadd_client::{Client, TunnelHandler};
-use nomadd_config::{Config, Interfaces, Loaded, Mode};
+use nomadd_config::{Config, Interfaces, LoadedConfig, Mode};
 use nomadd_gossip::hosts::ADDRESS_ATTRIBUTE;
 use nomadd_http::{AgentInfo, App, Forwarder, Limits, Listener};
 use nomadd_rpc::Network;
@@ -105,14 +105,14 @@ pub fn print_line(line: fmt::Arguments<'_>) {
 }
 
 /// Loads the configuration that the command line names.
-pub fn load_config(options: &Options, interfaces: &Interfaces) -> Result<Loaded, String> {
+pub fn load_config(options: &Options, interfaces: &Interfaces) -> Result<LoadedConfig, String> {
     let sources = nomadd_config::read(&options.files).map_err(|problem| problem.to_string())?;
     let loaded = nomadd_config::load(options.mode, &sources, &options.flags, interfaces);
     loaded.map_err(|problems| problems.to_string()).and_then(require_role)
 }
 
 /// Rejects a configuration that enables neither the server nor the client.
-pub fn require_role(loaded: Loaded) -> Result<Loaded, String> {
+pub fn require_role(loaded: LoadedConfig) -> Result<LoadedConfig, String> {
     if !loaded.config.server.enabled && !loaded.config.client.enabled {
         return Err("Must specify either server, client or dev mode for the agent.".to_owned());
     }
@@ -120,11 +120,11 @@ pub fn require_role(loaded: Loaded) -> Result<Loaded, String> {
 }
 
 /// Runs the agent, from binding its first port to the end of its shutdown.
-async fn serve(options: Options, loaded: Loaded, threads: usize) -> anyhow::Result<ExitCode> {
+async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow::Result<ExitCode> {
     // An error that affects the client fails its start later. Without a client it is only a warning.
     let warnings = config_check::check(&loaded)
         .unwrap_or_else(|problem| loaded.warnings.iter().map(ToString::to_string).chain([problem]).collect());
-    let Loaded { mut config, raw, .. } = loaded;
+    let LoadedConfig { mut config, raw, .. } = loaded;
     let mut signals = Signals::listen().context("cannot listen for signals")?;
     let runtime = Runtime::real(threads);
     // Each task and each connection needs at least one file descriptor.

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nomadd_client::{
-    AddressFamily, Bridge, ClientConfig, GcConfig, Hairpin, HostNetwork, HostVolume, JournalMode, Loopback,
+    AddressFamily, Bridge, ClientConfig, GcConfig, Hairpin, HostNetwork, HostVolume, JournalMode, LoopbackPolicy,
     NetworkConfig, PortBindScope, Reserved, SupervisorChoice,
 };
 use nomadd_config::{Config, Mode};
-use nomadd_model::{PreemptionConfig, SchedulerConfiguration, Text};
+use nomadd_model::{PreemptionConfig, SchedulerConfiguration, SharedStr};
 use nomadd_server::autopilot::Settings;
 use nomadd_server::config::SearchConfig;
 
@@ -88,10 +88,10 @@ pub fn scheduler(settings: &nomadd_config::Scheduler) -> SchedulerConfiguration 
 }
 
 /// The server's gossip tags.
-pub fn gossip_tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
+pub fn gossip_tags(config: &Config, id: &str) -> BTreeMap<SharedStr, SharedStr> {
     let (host, port) = config.advertise_rpc.rsplit_once(':').unwrap_or((&config.advertise_rpc, "0"));
     let expect = config.server.bootstrap_expect.to_string();
-    let mut tags: BTreeMap<Text, Text> = [
+    let mut tags: BTreeMap<SharedStr, SharedStr> = [
         ("role", "nomad"),
         ("region", config.region.as_str()),
         ("dc", config.datacenter.as_str()),
@@ -142,7 +142,7 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
         ("nomad.service_discovery".to_owned(), "true".to_owned()),
     ]);
     client.network_interface = Some(settings.network_interface.clone()).filter(|name| !name.is_empty());
-    client.loopback = if is_development { Loopback::Use } else { Loopback::Avoid };
+    client.loopback = if is_development { LoopbackPolicy::Use } else { LoopbackPolicy::Avoid };
     client.network_speed = settings.network_speed;
     let if_positive = |amount: i64| u64::try_from(amount).ok().filter(|amount| *amount > 0);
     client.cpu_total_compute = if_positive(settings.cpu_total_compute);
@@ -228,12 +228,12 @@ pub fn host_volumes(settings: &nomadd_config::Client) -> BTreeMap<String, HostVo
 
 #[cfg(test)]
 pub mod tests {
-    use nomadd_config::{Interfaces, Loaded, Source};
+    use nomadd_config::{Interfaces, LoadedConfig, Source};
 
     use super::*;
 
     /// Loads a client configuration with `text` appended.
-    pub fn load_client_config(text: &str) -> Loaded {
+    pub fn load_client_config(text: &str) -> LoadedConfig {
         let text =
             format!("data_dir = \"/nowhere\"\nbind_addr = \"10.0.0.7\"\nclient {{\n  enabled = true\n}}\n{text}");
         let sources = [Source { name: "a.hcl".to_owned(), text }];

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use nomadd_config::{Config, Loaded};
+use nomadd_config::{Config, LoadedConfig};
 use nomadd_discovery::upstream::{HttpClient, SetupError};
 use nomadd_driver::{DriverConfig, Registry};
 use nomadd_gossip::GossipKey;
@@ -29,7 +29,7 @@ fn unloadable_plugin_warnings(config: &Config) -> Vec<String> {
 }
 
 /// Checks the driver blocks and the gossip key, which the configuration loader cannot check. Returns all warnings.
-pub fn check(loaded: &Loaded) -> Result<Vec<String>, String> {
+pub fn check(loaded: &LoadedConfig) -> Result<Vec<String>, String> {
     let server = &loaded.config.server;
     if server.enabled && !server.encrypt.0.is_empty() {
         GossipKey::from_base64(&server.encrypt.0).map_err(|error| error.to_string())?;
@@ -49,7 +49,7 @@ pub fn check(loaded: &Loaded) -> Result<Vec<String>, String> {
 ///
 /// Values that work on no host are errors. Missing files are warnings, because the configuration may be meant for
 /// another host or be checked by a user who cannot read them.
-pub fn check_without_starting(loaded: &Loaded) -> Result<Vec<String>, String> {
+pub fn check_without_starting(loaded: &LoadedConfig) -> Result<Vec<String>, String> {
     let (config, mut warnings) = (&loaded.config, check(loaded)?);
     let mut endpoints =
         Vec::from_iter(integrations::consul(config).map(|consul| ("consul".to_owned(), consul.endpoint)));

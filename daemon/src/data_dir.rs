@@ -176,14 +176,14 @@ mod tests {
     #[test]
     fn removing_a_temporary_directory_skips_mounts_in_it() {
         let directory = tempfile::tempdir().unwrap();
-        let [share, temporary] = ["share", "made"].map(|name| directory.path().join(name));
+        let [mount_source, temporary] = ["share", "made"].map(|name| directory.path().join(name));
         let mount_point = temporary.join("alloc");
-        std::fs::create_dir(&share).unwrap();
+        std::fs::create_dir(&mount_source).unwrap();
         std::fs::create_dir_all(&mount_point).unwrap();
-        std::fs::write(share.join("kept"), "x").unwrap();
+        std::fs::write(mount_source.join("kept"), "x").unwrap();
         if !Command::new("mount")
             .arg("--bind")
-            .args([&share, &mount_point])
+            .args([&mount_source, &mount_point])
             .status()
             .is_ok_and(|mounted| mounted.success())
         {
@@ -191,6 +191,6 @@ mod tests {
         }
         drop(TemporaryDir(temporary));
         assert!(Command::new("umount").arg(&mount_point).status().unwrap().success());
-        assert!(share.join("kept").exists());
+        assert!(mount_source.join("kept").exists());
     }
 }

@@ -64,7 +64,7 @@ impl Forwarder for ServerForwarder {
         if alive.is_empty() {
             return Err(ForwardError::NoRegion);
         }
-        let chosen = alive.swap_remove((self.runtime.seeds.seed() % alive.len() as u64) as usize);
+        let chosen = alive.swap_remove((self.runtime.random.next_u64() % alive.len() as u64) as usize);
         Ok(Peer::Region(name.to_owned(), chosen.rpc_address))
     }
     async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
@@ -99,7 +99,7 @@ impl Forwarder for ServerForwarder {
                 connection.tunnel(TunnelHello::Http).await.map_err(unreachable)
             }
             Peer::Node(id) => {
-                let opening = self.server.streams().open_tunnel(*id, self.runtime.seeds.id());
+                let opening = self.server.streams().open_tunnel(*id, self.runtime.random.id());
                 opening.await.map_err(|error| ForwardError::NoNode(format!("node {id}: {error}")))
             }
         }

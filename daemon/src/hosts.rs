@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nomadd_config::{Config, Mode};
-use nomadd_gossip::hosts::{Credentials, HostPool, LocalHost, PoolCredentials};
+use nomadd_gossip::hosts::{Credentials, HostGossipPool, LocalHost, PoolCredentials};
 use nomadd_gossip::{Sockets, Timing};
 use nomadd_model::Host;
 use nomadd_rpc::connection::call;
@@ -52,14 +52,14 @@ pub struct HostPort {
 #[derive(Clone)]
 pub struct Hosts {
     local: LocalHost,
-    pool: Option<HostPool>,
+    pool: Option<HostGossipPool>,
     server: Option<Server>,
     node: Option<(Arc<dyn Connection>, Credentials)>,
 }
 
 /// The state shared by a member's tasks.
 struct Membership {
-    pool: HostPool,
+    pool: HostGossipPool,
     store: Store,
     seeds: watch::Sender<Vec<SocketAddr>>,
     runtime: Runtime,
@@ -148,7 +148,7 @@ impl Hosts {
         let Some(HostPort { sockets, advertise, store }) = port else {
             return Self { local, pool: None, server, node };
         };
-        let pool = HostPool::new(local.clone(), sockets, advertise, Timing::for_host_pool(), runtime.clone());
+        let pool = HostGossipPool::new(local.clone(), sockets, advertise, Timing::for_host_pool(), runtime.clone());
         let seeds = watch::Sender::default();
         let membership = Arc::new(Membership { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
         runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&membership).join_loop());
@@ -182,14 +182,14 @@ impl Hosts {
             }
             (None, None) => Vec::new(),
         };
-        let members = self.pool.as_ref().map(HostPool::hosts).unwrap_or_default();
+        let members = self.pool.as_ref().map(HostGossipPool::hosts).unwrap_or_default();
         let local = self.local.to_host(self.pool.as_ref().map(|pool| pool.address().to_string()).unwrap_or_default());
         merge(known_to_server, members, local)
     }
 
     /// Announces to the other members that this agent is leaving.
     pub async fn leave(&self) {
-        if let Some(gossip) = self.pool.as_ref().and_then(HostPool::gossip) {
+        if let Some(gossip) = self.pool.as_ref().and_then(HostGossipPool::gossip) {
             gossip.leave().await;
         }
     }
@@ -219,7 +219,7 @@ impl Membership {
     /// Joins whenever there are new seeds, and retries while this agent is alone.
     async fn join_loop(self: Arc<Self>) {
         let mut seeds = self.seeds.subscribe();
-        let mut backoff = Backoff::new(MIN_JOIN_BACKOFF, MAX_JOIN_BACKOFF).with_jitter(&self.runtime.seeds, 0.25);
+        let mut backoff = Backoff::new(MIN_JOIN_BACKOFF, MAX_JOIN_BACKOFF).with_jitter(&self.runtime.random, 0.25);
         loop {
             let current = seeds.borrow_and_update().clone();
             let has_other_seeds = current.iter().any(|seed| *seed != self.pool.address());

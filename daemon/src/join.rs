@@ -223,7 +223,7 @@ where
             return runtime.tasks.fail();
         };
         tracing::warn!(%reason, retry_in_secs = delay.as_secs_f64(), "cannot join a server; retrying");
-        tokio::time::sleep(delay + runtime.seeds.jitter(delay / 8)).await;
+        tokio::time::sleep(delay + runtime.random.jitter(delay / 8)).await;
     }
 }
 

@@ -25,10 +25,10 @@ impl std::fmt::Debug for Security {
 #[async_trait]
 impl Dial for Dialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
-        self.0.connection(address, TrafficClass::Calls)
+        self.0.connection(address, TrafficClass::SmallRpcs)
     }
-    fn dial_region(&self, address: &str, region: &nomadd_model::Text) -> Arc<dyn Connection> {
-        self.0.connection_to_region(address, TrafficClass::Calls, region)
+    fn dial_region(&self, address: &str, region: &nomadd_model::SharedStr) -> Arc<dyn Connection> {
+        self.0.connection_to_region(address, TrafficClass::SmallRpcs, region)
     }
     async fn probe(&self, address: &str) -> Reachability {
         self.0.probe(address).await

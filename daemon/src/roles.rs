@@ -12,7 +12,7 @@ use nomadd_client::{Client, ClientConfig};
 use nomadd_config::{Config, Mode};
 use nomadd_gossip::hosts::ADDRESS_TAG;
 use nomadd_gossip::{Gossip, Keyring, Timing};
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_raft::{Bootstrap, Durability, Raft, RecoveryInfo};
 use nomadd_rpc::{Connection, Dial, InProcess, Network, RpcListener};
 use nomadd_runtime::{Runtime, TaskKind};
@@ -183,7 +183,7 @@ fn load_gossip_keyring(config: &Config, directory: &Path) -> anyhow::Result<Opti
 async fn start_gossip(
     config: &Config,
     name: &str,
-    tags: BTreeMap<Text, Text>,
+    tags: BTreeMap<SharedStr, SharedStr>,
     dirs: &DataDirs,
     keyring: Option<Keyring>,
     runtime: &Runtime,

@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 
 use crate::load::http::{Connection, Response, encode_request_with_token};
-use crate::{Agent, until};
+use crate::{Agent, wait_until};
 
 /// The agent configuration that enables ACLs.
 pub const ACL_ENABLED: &str = "acl {\n  enabled = true\n}\n";
@@ -54,7 +54,7 @@ impl ResponseStream {
 impl Token {
     /// Bootstraps the cluster and returns its first management token.
     pub async fn bootstrap(agent: &Agent) -> Self {
-        until("the cluster is bootstrapped", || async {
+        wait_until("the cluster is bootstrapped", || async {
             let reply = Self::default().send(agent, "PUT", "/v1/acl/bootstrap", &Value::Null).await;
             if reply.status == 200 { Ok(Self::from_json(&reply.json())) } else { Err(String::from_utf8(reply.body)) }
         })

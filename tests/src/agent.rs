@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::ctl::{BackgroundCommand, CommandOutput, ctl};
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// The configuration of an agent with its state on disk.
 pub const DURABLE_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
@@ -170,7 +170,7 @@ impl Agent {
     pub async fn restart(&mut self) {
         self.spawn();
         let pid = self.pid();
-        until("the API responds", || async {
+        wait_until("the API responds", || async {
             assert!(crate::process::is_running(pid), "the agent exited; log: {}", self.log());
             let response = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
             match response {
@@ -232,7 +232,7 @@ impl Agent {
         description: &str,
         condition: impl Fn(&[Value]) -> bool,
     ) -> Vec<Value> {
-        until(description, || async {
+        wait_until(description, || async {
             let allocations = self.allocations(job).await;
             if condition(&allocations) {
                 Ok(allocations)
@@ -265,7 +265,7 @@ impl Agent {
     }
     /// Runs nomadctl until it succeeds, since requests fail during a leader change. Returns its output.
     pub async fn ctl_with_retry(&self, arguments: &[&str]) -> String {
-        until("the command succeeds", || async {
+        wait_until("the command succeeds", || async {
             let output = self.ctl(arguments).await;
             if output.code == 0 { Ok(output.stdout) } else { Err(output) }
         })
@@ -291,7 +291,7 @@ impl Agent {
 
     /// Waits until the node is ready for allocations.
     pub async fn wait_until_node_ready(&self) {
-        until("the node is ready", || async {
+        wait_until("the node is ready", || async {
             let nodes =
                 self.api().call::<Value>(Request::get("/v1/nodes")).await.map_err(|error| error.to_string())?.value;
             if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(format!("{nodes}; log: {}", self.log())) }

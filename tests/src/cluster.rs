@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use serde_json::Value;
 
 use crate::agent::Agent;
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// A counter, so that the tests of one process never reuse an address.
 static NEXT_ADDRESS: AtomicU16 = AtomicU16::new(0);
@@ -108,7 +108,7 @@ impl Cluster {
 
     /// Waits until an agent reports `count` ready nodes.
     pub async fn wait_for_ready_nodes(&self, agent: &Agent, count: usize) {
-        until("all nodes are ready", || async {
+        wait_until("all nodes are ready", || async {
             let nodes = try_get(agent, "/v1/nodes").await?;
             let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
             if ready == count { Ok(()) } else { Err(nodes.to_string()) }
@@ -118,7 +118,7 @@ impl Cluster {
 
     /// Waits until all running servers agree on a leader, and returns its index.
     pub async fn leader(&self) -> usize {
-        until("the servers agree on a leader", || async {
+        wait_until("the servers agree on a leader", || async {
             let mut leaders = Vec::new();
             for server in self.servers.iter().filter(|server| server.is_running()) {
                 let leader = try_get(server, "/v1/status/leader").await?;

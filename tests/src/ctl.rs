@@ -6,7 +6,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::agent::binary;
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// The exit code and output of a finished command.
 #[derive(Clone, Debug)]
@@ -113,7 +113,7 @@ impl BackgroundCommand {
     }
     /// Waits until standard output contains `text`.
     pub async fn wait_for_output(&self, text: &str) {
-        until(&format!("{text:?} is printed"), || async {
+        wait_until(&format!("{text:?} is printed"), || async {
             let output = self.stdout();
             if output.contains(text) { Ok(()) } else { Err(output) }
         })

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 use crate::agent::free_port;
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// Debian's `docker-registry` on a loopback port, serving the images that tests push.
 pub struct Registry {
@@ -43,7 +43,7 @@ impl Registry {
         let child = command.spawn().expect("docker-registry (packaging/install-deps) starts");
         let registry = Self { child, address, directory, netns };
         let url = format!("http://{}/v2/", registry.address);
-        until("the registry responds", || async { registry.run("curl", &["-sSf", &url]) }).await;
+        wait_until("the registry responds", || async { registry.run("curl", &["-sSf", &url]) }).await;
         registry
     }
 

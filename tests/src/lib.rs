@@ -18,4 +18,4 @@ pub mod wait;
 
 pub use agent::Agent;
 pub use cluster::Cluster;
-pub use wait::until;
+pub use wait::wait_until;

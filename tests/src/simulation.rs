@@ -74,7 +74,7 @@ struct Dialer(Network);
 
 impl Dial for Dialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
-        self.0.connection(address, TrafficClass::Calls)
+        self.0.connection(address, TrafficClass::SmallRpcs)
     }
 }
 

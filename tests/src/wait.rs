@@ -12,14 +12,14 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Polls until the closure returns `Ok`; panics with the last error on timeout.
-pub async fn until<T, E: Debug, F: Future<Output = Result<T, E>>>(
+pub async fn wait_until<T, E: Debug, F: Future<Output = Result<T, E>>>(
     description: &str,
     condition: impl FnMut() -> F,
 ) -> T {
     until_with_timeout(DEFAULT_TIMEOUT, description, condition).await
 }
 
-/// Like [`until`], with a custom timeout for slow operations.
+/// Like [`wait_until`], with a custom timeout for slow operations.
 pub async fn until_with_timeout<T, E: Debug, F: Future<Output = Result<T, E>>>(
     timeout: Duration,
     description: &str,

@@ -6,10 +6,10 @@
 
 mod packages {
     pub mod deb;
-    #[cfg(target_arch = "x86_64")]
-    pub mod machine;
     pub mod rpm;
     pub mod static_checks;
+    #[cfg(target_arch = "x86_64")]
+    pub mod vm;
 }
 
 use std::path::{Path, PathBuf};

@@ -37,7 +37,7 @@ pub fn reasons(metric: &AllocationMetric, indent: &str) -> Vec<String> {
 }
 
 /// `Task Group "g" (failed to place 2 allocations):`
-pub fn headline(group: &str, metric: &AllocationMetric) -> String {
+pub fn summary_line(group: &str, metric: &AllocationMetric) -> String {
     let count = metric.coalesced_failures + 1;
     let noun = if count > 1 { "allocations" } else { "allocation" };
     format!("Task Group {group:?} (failed to place {count} {noun}):")

@@ -11,7 +11,7 @@ use crate::Acl;
 const MAX_ENTRIES: usize = 1024;
 
 /// The management flag, the refusal flag, the workload's names, and each policy's name and modify index.
-type Key = (bool, bool, Option<[nomadd_model::Text; 4]>, Vec<(nomadd_model::Text, u64)>);
+type Key = (bool, bool, Option<[nomadd_model::SharedStr; 4]>, Vec<(nomadd_model::SharedStr, u64)>);
 
 #[derive(Debug)]
 struct Entry {

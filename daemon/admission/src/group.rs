@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{Job, JobType, TaskGroup, Text};
+use nomadd_model::{Job, JobType, SharedStr, TaskGroup};
 
 use crate::problems::Problems;
 use crate::{AdmissionContext, constraint, network, policy, service, task, volume};
@@ -80,7 +80,7 @@ pub(crate) fn check(group: &TaskGroup, job: &Job, context: &AdmissionContext<'_>
 /// Checks that task names are unique, and that at most one task is the leader.
 fn check_task_names(group: &TaskGroup) -> Problems {
     let mut problems = Problems::default();
-    let mut seen: BTreeMap<&Text, usize> = BTreeMap::new();
+    let mut seen: BTreeMap<&SharedStr, usize> = BTreeMap::new();
     for (index, task) in group.tasks.iter().enumerate() {
         let name = &task.name;
         if name.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{Job, JobType, Text};
+use nomadd_model::{Job, JobType, SharedStr};
 
 use crate::problems::Problems;
 use crate::{AdmissionContext, batch, constraint, dependency, group, scope};
@@ -60,7 +60,7 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
 /// Checks the names, counts and shutdown delays of groups.
 fn check_group_fields(job: &Job) -> Problems {
     let mut problems = Problems::default();
-    let mut seen: BTreeMap<&Text, usize> = BTreeMap::new();
+    let mut seen: BTreeMap<&SharedStr, usize> = BTreeMap::new();
     for (index, group) in job.task_groups.iter().enumerate() {
         let name = &group.name;
         if name.is_empty() {

@@ -14,29 +14,29 @@ use crate::error::ApiError;
 api_struct! {
     /// A frame sent to the command.
     pub struct ExecInput {
-        pub stdin: Option<ExecData> = "stdin" [omit],
-        pub tty_size: Option<ExecSize> = "tty_size" [omit],
+        pub stdin: Option<ExecData> = "stdin" [omit_empty],
+        pub tty_size: Option<ExecSize> = "tty_size" [omit_empty],
     }
     /// A chunk of a stream, or its end.
     pub struct ExecData {
-        pub data: Base64 = "data" [omit],
-        pub close: bool = "close" [omit],
+        pub data: Base64 = "data" [omit_empty],
+        pub close: bool = "close" [omit_empty],
     }
     /// The size of the terminal.
     pub struct ExecSize {
-        pub height: i64 = "height" [omit],
-        pub width: i64 = "width" [omit],
+        pub height: i64 = "height" [omit_empty],
+        pub width: i64 = "width" [omit_empty],
     }
     /// A frame received from the command.
     pub struct ExecOutput {
-        pub stdout: Option<ExecData> = "stdout" [omit],
-        pub stderr: Option<ExecData> = "stderr" [omit],
-        pub exited: bool = "exited" [omit],
-        pub result: Option<ExecResult> = "result" [omit],
+        pub stdout: Option<ExecData> = "stdout" [omit_empty],
+        pub stderr: Option<ExecData> = "stderr" [omit_empty],
+        pub exited: bool = "exited" [omit_empty],
+        pub result: Option<ExecResult> = "result" [omit_empty],
     }
     /// The command's exit status.
     pub struct ExecResult {
-        pub exit_code: i64 = "exit_code" [omit],
+        pub exit_code: i64 = "exit_code" [omit_empty],
     }
 }
 

@@ -3,7 +3,7 @@
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, Validation};
-use nomadd_model::{AclAuthMethodConfig, TextDuration, Time};
+use nomadd_model::{AclAuthMethodConfig, DurationString, Time};
 use serde::Deserialize;
 use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
@@ -136,7 +136,7 @@ async fn candidate_keys(config: &AclAuthMethodConfig, header: &Header) -> Result
 
 /// As in Nomad, a leeway of zero selects the default and a negative one disables it.
 fn check_times(config: &AclAuthMethodConfig, claims: &Claims, now: Time) -> Result<(), Error> {
-    let leeway = |configured: TextDuration, default: f64| {
+    let leeway = |configured: DurationString, default: f64| {
         if configured.0.0 == 0 { default } else { configured.0.as_secs_f64().max(0.0) }
     };
     let time = |name: &str| match claims.get(name) {

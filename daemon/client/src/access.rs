@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nomadd_acl::{Acl, Level, VariableCapability};
 use nomadd_discovery::{Cache, Watch};
-use nomadd_model::{AllocationId, DataKey, DataValue, Text};
+use nomadd_model::{AllocationId, DataKey, DataValue, SharedStr};
 
 /// The prefix of a denial's text.
 pub(crate) const DENIAL_PREFIX: &str = "permission to read";
@@ -30,7 +30,7 @@ pub(crate) enum ReadOutcome {
 }
 
 impl TaskAccess {
-    pub fn new(cache: &Cache, allocation: AllocationId, task: &Text) -> Self {
+    pub fn new(cache: &Cache, allocation: AllocationId, task: &SharedStr) -> Self {
         Self { cache: cache.clone(), workload: DataKey::Workload { allocation, task: task.clone() }, grant: None }
     }
 

@@ -15,8 +15,8 @@ use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::assigned::predecessors;
 use crate::allocation::runner;
-use crate::allocation::shared::{RequestError, RestartRequest, RunnerMessage, SharedAlloc};
-use crate::contact::Contact;
+use crate::allocation::shared::{RequestError, RestartRequest, RunnerMessage, SharedAllocState};
+use crate::contact::ServerContact;
 use crate::context::{Context, TaskApiHandler};
 use crate::host_usage::HostUsage;
 use crate::identity::StateLock;
@@ -27,11 +27,11 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running client. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Client(pub(crate) Arc<Inner>);
+pub struct Client(pub(crate) Arc<ClientInner>);
 
 /// The state of a client.
 #[derive(Debug)]
-pub struct Inner {
+pub struct ClientInner {
     /// The dependencies that all parts share.
     pub context: Arc<Context>,
     /// Counts the node's registrations. It is 0 before the first, and while the servers accept another agent as this
@@ -40,7 +40,7 @@ pub struct Inner {
     /// When a server last responded, in Unix nanoseconds.
     pub last_contact: AtomicI64,
     /// The same on a monotonic clock that spans agent restarts.
-    pub contact: Contact,
+    pub contact: ServerContact,
     /// How long servers wait for the next heartbeat, in nanoseconds; 0 before the node is registered.
     pub heartbeat_ttl: AtomicI64,
     /// Triggers an immediate heartbeat.
@@ -51,9 +51,9 @@ pub struct Inner {
     pub(crate) host_shutdown: AtomicBool,
     /// Counts reloads of the host volume configuration.
     pub(crate) volume_reloads: watch::Sender<u64>,
-    allocations: Mutex<BTreeMap<AllocationId, Arc<SharedAlloc>>>,
+    allocations: Mutex<BTreeMap<AllocationId, Arc<SharedAllocState>>>,
     /// Allocations that the servers have deleted and whose tasks are still stopping. Successors wait for them.
-    deleted: Mutex<Vec<Arc<SharedAlloc>>>,
+    deleted: Mutex<Vec<Arc<SharedAllocState>>>,
     /// Maps each allocation that was lost before it started to the predecessor that still has the files.
     never_started: Mutex<BTreeMap<AllocationId, AllocationId>>,
     _lock: StateLock,
@@ -200,7 +200,7 @@ impl Client {
         self.0.context.storage.release_base_dirs().await;
     }
 
-    async fn destroy_all(&self, allocations: Vec<Arc<SharedAlloc>>) {
+    async fn destroy_all(&self, allocations: Vec<Arc<SharedAllocState>>) {
         for shared in &allocations {
             // A terminal allocation has no runner.
             drop(shared.runner.send(RunnerMessage::AgentShutdown).await);
@@ -234,8 +234,8 @@ impl Client {
     }
 }
 
-impl Inner {
-    pub(crate) fn new(context: Arc<Context>, contact: Contact, lock: StateLock) -> Self {
+impl ClientInner {
+    pub(crate) fn new(context: Arc<Context>, contact: ServerContact, lock: StateLock) -> Self {
         let now = context.runtime.clock.now();
         Self {
             context,
@@ -254,11 +254,11 @@ impl Inner {
         }
     }
 
-    pub(crate) fn lock_allocations(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<SharedAlloc>>> {
+    pub(crate) fn lock_allocations(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<SharedAllocState>>> {
         self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_deleted(&self) -> MutexGuard<'_, Vec<Arc<SharedAlloc>>> {
+    fn lock_deleted(&self) -> MutexGuard<'_, Vec<Arc<SharedAllocState>>> {
         self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -267,20 +267,20 @@ impl Inner {
     }
 
     /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
-    pub(crate) fn shutdown_phases(&self) -> [Vec<Arc<SharedAlloc>>; 2] {
-        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
+    pub(crate) fn shutdown_phases(&self) -> [Vec<Arc<SharedAllocState>>; 2] {
+        let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let (plugins, others) = allocations.into_iter().partition(|shared| shared.lock().is_active_plugin());
         [others, plugins]
     }
 
     /// An allocation of this node.
-    pub fn shared_alloc(&self, id: AllocationId) -> Result<Arc<SharedAlloc>, RequestError> {
+    pub fn shared_alloc(&self, id: AllocationId) -> Result<Arc<SharedAllocState>, RequestError> {
         self.lock_allocations().get(&id).cloned().ok_or(RequestError::UnknownAllocation(id))
     }
 
     /// The allocations that have `stop_on_client_after`, with that duration.
-    pub fn allocations_with_disconnect_limit(&self) -> Vec<(Arc<SharedAlloc>, Duration)> {
-        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
+    pub fn allocations_with_disconnect_limit(&self) -> Vec<(Arc<SharedAllocState>, Duration)> {
+        let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let mut limited = Vec::new();
         for shared in allocations.into_iter().filter(|shared| !shared.runner.is_closed()) {
             let limit = shared.lock().job_and_group().and_then(|(_, group)| group.disconnect_rules().stop_after);

@@ -5,7 +5,7 @@ use nomadd_model::CheckState;
 use nomadd_rpc::AssignedAllocation;
 use nomadd_testkit::GoldenFiles;
 
-use crate::allocation::machine::StoredProgress;
+use crate::allocation::state_machine::StoredRunnerState;
 use crate::identity;
 use crate::metadata::MetadataChanges;
 use crate::services::registry::{SavedCheck, SavedChecks};
@@ -37,7 +37,7 @@ fn unpack(mut packed: &[u8], directory: &std::path::Path) {
 fn the_state_of_every_release_is_read_correctly() {
     let mut golden = GoldenFiles::new(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     let assigned: AssignedAllocation = serde_json::from_str(include_str!("../tests/golden/assigned.json")).unwrap();
-    let progress: StoredProgress = serde_json::from_str(include_str!("../tests/golden/progress.json")).unwrap();
+    let progress: StoredRunnerState = serde_json::from_str(include_str!("../tests/golden/progress.json")).unwrap();
     let changes = MetadataChanges::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
     let id = assigned.allocation.id;
     let subdirectory = format!("allocations/{id}");

@@ -45,7 +45,7 @@ pub struct ClientConfig {
     /// `Use`.
     pub network_interface: Option<String>,
     /// Whether the node uses the loopback device (`-dev`).
-    pub loopback: Loopback,
+    pub loopback: LoopbackPolicy,
     /// The interface's speed in Mbit/s if the kernel does not report one; 0 means 1000.
     pub network_speed: i64,
     /// Overrides the measured total of all cores, in MHz.
@@ -93,7 +93,7 @@ pub struct ClientConfig {
     /// The parent of the tasks' cgroups.
     pub cgroup_parent: String,
     /// The process supervisor to use.
-    pub supervisor: nomadd_supervisor::Choice,
+    pub supervisor: nomadd_supervisor::SupervisorKind,
     /// Whether task output is copied to the journal.
     pub journal: nomadd_supervisor::JournalMode,
     /// The executor's binary; `None` looks next to the agent's.
@@ -110,7 +110,7 @@ pub struct ClientConfig {
 
 /// Whether a node uses the loopback device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Loopback {
+pub enum LoopbackPolicy {
     /// The device of the default route.
     #[default]
     Avoid,
@@ -267,7 +267,7 @@ impl ClientConfig {
             https: false,
             attributes: BTreeMap::new(),
             network_interface: None,
-            loopback: Loopback::Avoid,
+            loopback: LoopbackPolicy::Avoid,
             network_speed: 0,
             cpu_total_compute: None,
             memory_total_mb: None,
@@ -291,7 +291,7 @@ impl ClientConfig {
             max_kill_timeout: DEFAULT_MAX_KILL_TIMEOUT,
             node_max_allocs: 0,
             cgroup_parent: "nomad.slice".to_owned(),
-            supervisor: nomadd_supervisor::Choice::Auto,
+            supervisor: nomadd_supervisor::SupervisorKind::Auto,
             journal: nomadd_supervisor::JournalMode::default(),
             executor: None,
             task_rlimits: Vec::new(),
@@ -305,7 +305,7 @@ impl ClientConfig {
     /// full.
     pub fn dev(data_dir: impl Into<PathBuf>) -> Self {
         let mut config = Self::new(data_dir);
-        config.loopback = Loopback::Use;
+        config.loopback = LoopbackPolicy::Use;
         config.gc = GcConfig {
             interval: Duration::from_secs(600),
             disk_usage_threshold: 99.0,

@@ -12,7 +12,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 /// When a server that is in contact with the leader last responded.
 #[derive(Debug)]
-pub struct Contact {
+pub struct ServerContact {
     /// When this agent started.
     agent_started_at: Duration,
     /// When a server first responded to this agent.
@@ -21,7 +21,7 @@ pub struct Contact {
     last_response: AtomicU64,
 }
 
-impl Contact {
+impl ServerContact {
     /// Continues from the time that an earlier agent persisted, or from now.
     pub fn resume(persisted: Option<Duration>) -> Self {
         let agent_started_at = since_boot();
@@ -80,20 +80,20 @@ mod tests {
     #[test]
     fn the_time_without_contact_continues_across_an_agent_restart() {
         let uptime = since_boot();
-        let contact = Contact::resume(Some(Duration::ZERO));
+        let contact = ServerContact::resume(Some(Duration::ZERO));
         assert!(contact.time_since_contact() >= uptime, "no server has responded since the boot");
         assert_eq!(contact.connected_duration(), Duration::ZERO);
         contact.record_response();
         assert!(contact.last_response_at() >= Duration::from_millis(uptime.as_millis() as u64));
         assert!(
-            Contact::resume(None).last_response_at() >= contact.last_response_at(),
+            ServerContact::resume(None).last_response_at() >= contact.last_response_at(),
             "without a persisted time, it counts from now"
         );
     }
 
     #[test]
     fn contact_duration_counts_from_the_first_response() {
-        let contact = Contact { agent_started_at: Duration::ZERO, ..Contact::resume(None) };
+        let contact = ServerContact { agent_started_at: Duration::ZERO, ..ServerContact::resume(None) };
         contact.record_response();
         assert_eq!(contact.connected_duration(), Duration::ZERO);
     }

@@ -34,7 +34,7 @@ pub struct Context {
     pub config: ClientConfig,
     /// The node's ID and secret.
     pub identity: Identity,
-    /// The clock, seeds and task registry.
+    /// The clock, random source and task registry.
     pub runtime: Runtime,
     /// Threads for file I/O. They are separate from the runtime's pool, so that a start does not wait for the
     /// scheduler.
@@ -97,7 +97,7 @@ pub struct ContextParts {
     pub config: ClientConfig,
     /// The node's ID and secret.
     pub identity: Identity,
-    /// The clock, seeds and task registry.
+    /// The clock, random source and task registry.
     pub runtime: Runtime,
     /// The connection to the servers.
     pub connection: Arc<dyn Connection>,

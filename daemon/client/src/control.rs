@@ -14,7 +14,7 @@ use nomadd_rpc::{
 };
 use nomadd_runtime::TaskKind;
 
-use crate::client::{Client, Inner};
+use crate::client::{Client, ClientInner};
 use crate::context::Context;
 
 /// Serves the agent's HTTP API over a byte stream.
@@ -40,7 +40,7 @@ impl Client {
     }
 }
 
-async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, handler: TunnelHandler) {
+async fn control_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>, handler: TunnelHandler) {
     let mut registrations = inner.registrations.subscribe();
     let (node_id, secret) = (inner.context.identity.id, inner.context.identity.secret);
     let Ok(request) = encode(&NodeControlRequest { node_id, secret }) else { return };
@@ -80,7 +80,7 @@ async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, handle
             }
             Err(error) => tracing::debug!(%error, "cannot open this node's control stream; retrying"),
         }
-        tokio::time::sleep(RECONNECT_DELAY + inner.context.runtime.seeds.jitter(RECONNECT_DELAY)).await;
+        tokio::time::sleep(RECONNECT_DELAY + inner.context.runtime.random.jitter(RECONNECT_DELAY)).await;
     }
 }
 

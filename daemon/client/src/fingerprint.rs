@@ -20,7 +20,9 @@ mod supervision;
 mod volumes;
 
 use nomadd_driver::Registry;
-use nomadd_model::{FEATURES_ATTRIBUTE, Feature, MAX_KILL_TIMEOUT_ATTRIBUTE, Node, NodeId, NodeStatus, Text, Time};
+use nomadd_model::{
+    FEATURES_ATTRIBUTE, Feature, MAX_KILL_TIMEOUT_ATTRIBUTE, Node, NodeId, NodeStatus, SharedStr, Time,
+};
 
 use crate::config::{ClientConfig, DEFAULT_MAX_KILL_TIMEOUT};
 
@@ -72,7 +74,7 @@ pub fn fingerprint_node(
         status: NodeStatus::Ready,
         ..Node::default()
     };
-    node.meta = config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect();
+    node.meta = config.meta.iter().map(|(key, value)| (SharedStr::from(key), SharedStr::from(value))).collect();
     set_attribute(&mut node, FEATURES_ATTRIBUTE, Feature::advertised());
     set_attribute(&mut node, "nomad.service_discovery", true);
     if config.max_kill_timeout != DEFAULT_MAX_KILL_TIMEOUT {
@@ -103,7 +105,7 @@ pub fn fingerprint_node(
 fn set_attribute(node: &mut Node, name: &str, value: impl ToString) {
     let value = value.to_string();
     if !value.is_empty() {
-        node.attributes.insert(Text::from(name), Text::from(value));
+        node.attributes.insert(SharedStr::from(name), SharedStr::from(value));
     }
 }
 

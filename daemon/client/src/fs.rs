@@ -18,7 +18,7 @@ use nomadd_runtime::Pool;
 use tokio::sync::mpsc;
 
 use crate::allocation::disk_migration;
-use crate::allocation::shared::SharedAlloc;
+use crate::allocation::shared::SharedAllocState;
 use crate::client::{self, Client};
 
 pub use follow::FileStream;
@@ -154,7 +154,7 @@ pub enum FollowMode {
 /// The files of one allocation.
 #[derive(Clone, Debug)]
 pub struct AllocationFiles {
-    shared: Arc<SharedAlloc>,
+    shared: Arc<SharedAllocState>,
     pool: Pool,
 }
 
@@ -189,7 +189,7 @@ impl Client {
 impl Client {
     /// Waits until no disk migration from this node is running or expected, because they need this agent.
     pub async fn wait_for_migrations(&self) {
-        let is_released = |shared: &Arc<SharedAlloc>| {
+        let is_released = |shared: &Arc<SharedAllocState>| {
             let now = self.0.context.runtime.clock.now();
             !shared.has_file_holds()
                 && !shared.lock().has_recently_retained_disk(|disk| disk.migrate, MIGRATION_GRACE, now)

@@ -11,8 +11,8 @@ use nomadd_model::{AllocationId, ClientStatus, Duration, EphemeralDisk, Time};
 use nomadd_text::error_chain;
 
 use crate::allocation::runner;
-use crate::allocation::shared::{AllocView, RequestError, SharedAlloc};
-use crate::client::{Client, Inner};
+use crate::allocation::shared::{AllocView, RequestError, SharedAllocState};
+use crate::client::{Client, ClientInner};
 use crate::config::GcConfig;
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, TRASH_DIR};
@@ -79,7 +79,7 @@ fn will_be_needed_by_replacement(view: &AllocView) -> bool {
 }
 
 /// Runs garbage collection at its interval.
-pub async fn gc_loop(inner: Arc<Inner>) {
+pub async fn gc_loop(inner: Arc<ClientInner>) {
     let interval = inner.context.config.gc.interval.to_std().max(std::time::Duration::from_millis(100));
     loop {
         tokio::time::sleep(interval).await;
@@ -90,7 +90,7 @@ pub async fn gc_loop(inner: Arc<Inner>) {
     }
 }
 
-async fn collect(inner: &Arc<Inner>) {
+async fn collect(inner: &Arc<ClientInner>) {
     loop {
         let allocation_count = inner.lock_allocations().len();
         let alloc_dir = inner.context.config.alloc_dir.clone();
@@ -115,7 +115,7 @@ async fn collect(inner: &Arc<Inner>) {
 }
 
 /// Removes only the files of a terminal allocation, and returns whether that succeeded.
-async fn remove_files(context: &Context, shared: &SharedAlloc) -> bool {
+async fn remove_files(context: &Context, shared: &SharedAllocState) -> bool {
     let _exclusive = shared.lock_files().await;
     let directory = shared.directory.clone();
     let destroyed = context.removal_pool.run(move || directory.destroy().map_err(|error| error_chain(&error)));
@@ -135,7 +135,7 @@ async fn remove_files(context: &Context, shared: &SharedAlloc) -> bool {
 
 /// Removes orphaned allocation directories and unused images, once the servers have had time to confirm allocations.
 /// After a boot, tasks restart only when the servers are back, and the image registry may be unavailable then.
-async fn remove_orphans_and_images(inner: &Arc<Inner>) {
+async fn remove_orphans_and_images(inner: &Arc<ClientInner>) {
     let pool_inner = Arc::clone(inner);
     let remove = move || {
         sweep_orphans(&pool_inner);
@@ -146,7 +146,7 @@ async fn remove_orphans_and_images(inner: &Arc<Inner>) {
 }
 
 /// Removes the directories of allocations whose state was lost in a power failure, or whose removal failed earlier.
-fn sweep_orphans(inner: &Inner) {
+fn sweep_orphans(inner: &ClientInner) {
     let alloc_dir = &inner.context.config.alloc_dir;
     for id in allocation_ids_in(alloc_dir) {
         let directory = AllocationDirectory::new(alloc_dir, id);
@@ -176,10 +176,10 @@ fn allocation_ids_in(alloc_dir: &Path) -> Vec<AllocationId> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-impl Inner {
+impl ClientInner {
     /// The allocations that may be collected, oldest first. One that the servers do not know to be terminal is
     /// excluded, or they would run it again. So is one whose files are in use or needed by its replacement.
-    fn collectable_allocations(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
+    fn collectable_allocations(&self) -> Vec<(Time, Arc<SharedAllocState>)> {
         let now = self.context.runtime.clock.now();
         self.terminal_allocations(|shared| {
             !self.context.updates.has_pending(shared.id) && !is_needed_by_replacement(&shared.lock(), now)
@@ -187,7 +187,7 @@ impl Inner {
     }
 
     /// Terminal allocations that are not reported yet and whose files no replacement needs.
-    fn unreported_allocations(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
+    fn unreported_allocations(&self) -> Vec<(Time, Arc<SharedAllocState>)> {
         self.terminal_allocations(|shared| {
             let is_unreported = self.context.updates.has_pending(shared.id);
             is_unreported && !will_be_needed_by_replacement(&shared.lock()) && shared.directory.root().exists()
@@ -195,8 +195,11 @@ impl Inner {
     }
 
     /// The terminal allocations that match `predicate` and have no hold on their files, oldest first.
-    fn terminal_allocations(&self, predicate: impl Fn(&SharedAlloc) -> bool) -> Vec<(Time, Arc<SharedAlloc>)> {
-        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
+    fn terminal_allocations(
+        &self,
+        predicate: impl Fn(&SharedAllocState) -> bool,
+    ) -> Vec<(Time, Arc<SharedAllocState>)> {
+        let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let matching = allocations.into_iter().filter_map(|shared| {
             let terminated_at = shared.lock().terminated_at?;
             (!shared.has_file_holds() && predicate(&shared)).then_some((terminated_at, shared))
@@ -218,7 +221,7 @@ impl Inner {
     }
 
     /// Removes terminal allocations concurrently.
-    async fn remove_all(&self, allocs: impl Iterator<Item = (Time, Arc<SharedAlloc>)>) {
+    async fn remove_all(&self, allocs: impl Iterator<Item = (Time, Arc<SharedAllocState>)>) {
         let mut removals = Vec::new();
         for (_, shared) in allocs {
             self.lock_allocations().remove(&shared.id);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nomadd_rpc::Connection;
 
-use crate::allocation::shared::{RunnerMessage, SharedAlloc};
+use crate::allocation::shared::{RunnerMessage, SharedAllocState};
 use crate::client::Client;
 use crate::sync;
 
@@ -51,7 +51,7 @@ impl Client {
 }
 
 /// Stops allocations until the next boot, and waits for those that can exit.
-async fn suspend_all(allocations: &[Arc<SharedAlloc>]) {
+async fn suspend_all(allocations: &[Arc<SharedAllocState>]) {
     for shared in allocations {
         // A terminal allocation has no runner.
         drop(shared.runner.send(RunnerMessage::HostShutdown).await);

@@ -46,13 +46,14 @@ mod volumes;
 pub use allocation::shared::RequestError;
 pub use client::Client;
 pub use config::{
-    AddressFamily, ClientConfig, GcConfig, HostNetwork, HostVolume, Loopback, NetworkConfig, PortBindScope, Reserved,
+    AddressFamily, ClientConfig, GcConfig, HostNetwork, HostVolume, LoopbackPolicy, NetworkConfig, PortBindScope,
+    Reserved,
 };
 pub use context::TaskApiHandler;
 pub use control::TunnelHandler;
 pub use metadata::{Metadata, MetadataError};
 pub use nomadd_network::{Bridge, Hairpin};
-pub use nomadd_supervisor::{Choice as SupervisorChoice, JournalMode, Rlimit, raise_nofile_limit};
+pub use nomadd_supervisor::{JournalMode, Rlimit, SupervisorKind as SupervisorChoice, raise_nofile_limit};
 pub use start::StartError;
 pub use vault::VaultConfig;
 pub use volumes::VolumeDiff;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use nomadd_model::{Node, Text};
+use nomadd_model::{Node, SharedStr};
 use tokio::sync::watch;
 
 use crate::config::ClientConfig;
@@ -50,11 +50,11 @@ impl MetadataError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// The effective metadata.
-    pub effective: BTreeMap<Text, Text>,
+    pub effective: BTreeMap<SharedStr, SharedStr>,
     /// The dynamic changes.
     pub dynamic: MetadataChanges,
     /// The static metadata from the configuration.
-    pub configured: BTreeMap<Text, Text>,
+    pub configured: BTreeMap<SharedStr, SharedStr>,
 }
 
 /// The dynamic metadata, and the trigger for registering the node again.
@@ -125,11 +125,11 @@ fn build_metadata(config: &ClientConfig, changes: &MetadataChanges) -> Metadata 
     Metadata { effective: overlay(configured.clone(), changes), dynamic: changes.clone(), configured }
 }
 
-fn configured_meta(config: &ClientConfig) -> BTreeMap<Text, Text> {
-    config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect()
+fn configured_meta(config: &ClientConfig) -> BTreeMap<SharedStr, SharedStr> {
+    config.meta.iter().map(|(key, value)| (SharedStr::from(key), SharedStr::from(value))).collect()
 }
 
-fn overlay(mut meta: BTreeMap<Text, Text>, changes: &MetadataChanges) -> BTreeMap<Text, Text> {
+fn overlay(mut meta: BTreeMap<SharedStr, SharedStr>, changes: &MetadataChanges) -> BTreeMap<SharedStr, SharedStr> {
     for (key, value) in changes {
         match value {
             Some(value) => meta.insert(key.clone(), value.clone()),
@@ -143,7 +143,7 @@ fn overlay(mut meta: BTreeMap<Text, Text>, changes: &MetadataChanges) -> BTreeMa
 fn merge_changes(
     changes: &MetadataChanges,
     requested: MetadataChanges,
-    configured: &BTreeMap<Text, Text>,
+    configured: &BTreeMap<SharedStr, SharedStr>,
 ) -> MetadataChanges {
     let mut next = changes.clone();
     next.extend(requested);
@@ -177,12 +177,12 @@ fn is_identifier(segment: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn meta(pairs: &[(&str, &str)]) -> BTreeMap<Text, Text> {
-        pairs.iter().map(|(key, value)| (Text::from(*key), Text::from(*value))).collect()
+    fn meta(pairs: &[(&str, &str)]) -> BTreeMap<SharedStr, SharedStr> {
+        pairs.iter().map(|(key, value)| (SharedStr::from(*key), SharedStr::from(*value))).collect()
     }
 
     fn changes(pairs: &[(&str, Option<&str>)]) -> MetadataChanges {
-        pairs.iter().map(|(key, value)| (Text::from(*key), value.map(Text::from))).collect()
+        pairs.iter().map(|(key, value)| (SharedStr::from(*key), value.map(SharedStr::from))).collect()
     }
 
     #[test]

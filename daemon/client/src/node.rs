@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use nomadd_model::{AllocationId, Node, Redacted, Text};
+use nomadd_model::{AllocationId, Node, Redacted, SharedStr};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Connection, Method, NodeIdentityRequest, NodeIdentityResponse, RpcError};
 use tokio::sync::watch;
@@ -73,7 +73,7 @@ impl NodeHandle {
     pub async fn sign_identity(
         &self,
         allocation: AllocationId,
-        task: &Text,
+        task: &SharedStr,
         name: &str,
     ) -> Result<Redacted<String>, RpcError> {
         let Identity { id: node_id, secret } = self.identity;

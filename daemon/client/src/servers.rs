@@ -255,7 +255,7 @@ impl ServerList {
                     self.notify_changed();
                 }
             }
-            let interval = interval + self.0.runtime.seeds.jitter(interval / 4);
+            let interval = interval + self.0.runtime.random.jitter(interval / 4);
             let refresh_requested = self.0.refresh_now.notified();
             tokio::select! {
                 () = tokio::time::sleep(interval) => {}
@@ -266,7 +266,7 @@ impl ServerList {
     }
 
     fn next_rebalance_at(&self) -> tokio::time::Instant {
-        tokio::time::Instant::now() + REBALANCE_INTERVAL + self.0.runtime.seeds.jitter(REBALANCE_INTERVAL)
+        tokio::time::Instant::now() + REBALANCE_INTERVAL + self.0.runtime.random.jitter(REBALANCE_INTERVAL)
     }
 
     /// Sends the hello call to a server.
@@ -309,7 +309,7 @@ impl ServerList {
 
 fn shuffle(addresses: &mut [String], runtime: &Runtime) {
     for index in (1..addresses.len()).rev() {
-        addresses.swap(index, (runtime.seeds.seed() % (index as u64 + 1)) as usize);
+        addresses.swap(index, (runtime.random.next_u64() % (index as u64 + 1)) as usize);
     }
 }
 

@@ -12,9 +12,9 @@ use nomadd_supervisor::{Supervisor, TaskHandleId};
 
 use crate::allocation::network;
 use crate::allocation::runner::RunnerOrigin;
-use crate::client::{Client, Inner};
+use crate::client::{Client, ClientInner};
 use crate::config::{ClientConfig, images_dir};
-use crate::contact::Contact;
+use crate::contact::ServerContact;
 use crate::context::{Context, ContextParts};
 use crate::fingerprint::{self, ProbedVolumes};
 use crate::identity::{self, IdentityError};
@@ -134,8 +134,8 @@ impl Client {
             });
         };
         drop(context.import_pool.run(sweep).await);
-        let contact = Contact::resume(context.store.contact()?);
-        let inner = Arc::new(Inner::new(context, contact, lock));
+        let contact = ServerContact::resume(context.store.contact()?);
+        let inner = Arc::new(ClientInner::new(context, contact, lock));
         let stored_ids: BTreeSet<String> = stored.iter().map(|allocation| allocation.id().to_string()).collect();
         for allocation in stored {
             inner.restore(allocation).await;
@@ -170,7 +170,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientInner {
     async fn restore(self: &Arc<Self>, stored: StoredAllocation) {
         match stored {
             StoredAllocation::Intact(assigned, progress) => {

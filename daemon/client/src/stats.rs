@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nomadd_model::{
     AllocResourceUsage, AllocationId, CpuStats, HostDiskStats, HostMemoryStats, HostStats, MemoryStats, ResourceUsage,
-    TaskResourceUsage, Text,
+    SharedStr, TaskResourceUsage,
 };
 use nomadd_supervisor::{Controller, Handle, Usage};
 
@@ -96,7 +96,7 @@ impl Client {
     ) -> Result<AllocResourceUsage, RequestError> {
         let shared = self.0.shared_alloc(id)?;
         shared.wait_for_adoption().await;
-        let running: Vec<(Text, Handle, Option<Usage>)> = {
+        let running: Vec<(SharedStr, Handle, Option<Usage>)> = {
             let view = shared.lock();
             if let Some(task) = task.filter(|task| view.task(task).is_none()) {
                 return Err(RequestError::UnknownTask(task.to_owned()));

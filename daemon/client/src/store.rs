@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nomadd_fs::{Durability, write_atomic};
-use nomadd_model::{AllocationId, Duration, Job, Text, api_struct};
+use nomadd_model::{AllocationId, Duration, Job, SharedStr, api_struct};
 use nomadd_rpc::AssignedAllocation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::allocation::machine::StoredProgress;
+use crate::allocation::state_machine::StoredRunnerState;
 
 /// The first byte of every file.
 const FORMAT_VERSION: u8 = 1;
@@ -40,7 +40,7 @@ api_struct! {
 }
 
 /// Dynamic metadata: a value, or `None` to unset a configured key.
-pub type MetadataChanges = BTreeMap<Text, Option<Text>>;
+pub type MetadataChanges = BTreeMap<SharedStr, Option<SharedStr>>;
 
 /// Identifies the state of one hook.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub struct HookKey {
     /// The allocation.
     pub allocation: AllocationId,
     /// The task, or `None` for a hook of the allocation.
-    pub task: Option<Text>,
+    pub task: Option<SharedStr>,
     /// The hook's name.
     pub hook: &'static str,
 }
@@ -97,7 +97,7 @@ pub enum StoreError {
 #[derive(Debug)]
 pub enum StoredAllocation {
     /// Its assignment and progress.
-    Intact(Box<AssignedAllocation>, StoredProgress),
+    Intact(Box<AssignedAllocation>, StoredRunnerState),
     /// Unreadable, as after a power loss. Its leftovers must be removed.
     Corrupt(AllocationId),
 }
@@ -141,7 +141,7 @@ impl Store {
     pub fn create_allocation(
         &self,
         assigned: &AssignedAllocation,
-        progress: &StoredProgress,
+        progress: &StoredRunnerState,
     ) -> Result<(), StoreError> {
         self.create_allocation_directory(assigned.allocation.id)?;
         self.put_progress(assigned.allocation.id, progress)?;
@@ -164,7 +164,7 @@ impl Store {
     }
 
     /// Persists an allocation's progress.
-    pub fn put_progress(&self, id: AllocationId, progress: &StoredProgress) -> Result<(), StoreError> {
+    pub fn put_progress(&self, id: AllocationId, progress: &StoredRunnerState) -> Result<(), StoreError> {
         write(&self.allocation_dir(id), PROGRESS_FILE, progress, Durability::Unsynced)
     }
 
@@ -256,7 +256,7 @@ impl Store {
             if let Some(job) = assigned.as_mut().and_then(|assigned| assigned.job.as_mut()) {
                 deduplicate_job(&mut jobs, job);
             }
-            let progress = read::<StoredProgress>(&entry.path(), PROGRESS_FILE)?;
+            let progress = read::<StoredRunnerState>(&entry.path(), PROGRESS_FILE)?;
             stored.push(match assigned {
                 Some(assigned) if assigned.allocation.id == id => {
                     StoredAllocation::Intact(Box::new(assigned), progress.unwrap_or_default())
@@ -288,7 +288,7 @@ impl Store {
 }
 
 /// Deduplicates equal jobs. A stored job has only its allocation's group, except in state written by release 0.1.
-fn deduplicate_job(jobs: &mut BTreeMap<(u64, u64, Option<Text>), Arc<Job>>, job: &mut Arc<Job>) {
+fn deduplicate_job(jobs: &mut BTreeMap<(u64, u64, Option<SharedStr>), Arc<Job>>, job: &mut Arc<Job>) {
     let group = job.task_groups.first().map(|group| group.name.clone());
     let existing = jobs.entry((job.create_index, job.version, group)).or_insert_with(|| Arc::clone(job));
     if existing == job {
@@ -350,7 +350,7 @@ mod tests {
         let id = AllocationId::from_random([1; 16]);
         let assigned = AssignedAllocation { allocation: Allocation { id, ..Allocation::default() }, job: None };
         store.put_assigned(&assigned).unwrap();
-        let progress = StoredProgress { start_time: Time(7), ..StoredProgress::default() };
+        let progress = StoredRunnerState { start_time: Time(7), ..StoredRunnerState::default() };
         store.put_progress(id, &progress).unwrap();
         let corrupt = AllocationId::from_random([2; 16]);
         fs::create_dir(store.allocation_dir(corrupt)).unwrap();
@@ -376,11 +376,11 @@ mod tests {
         for file in [PROGRESS_FILE, ASSIGNMENT_FILE] {
             let obstacle = directory.join(file);
             fs::create_dir_all(&obstacle).unwrap();
-            assert!(store.create_allocation(&assigned, &StoredProgress::default()).is_err(), "{file}");
+            assert!(store.create_allocation(&assigned, &StoredRunnerState::default()).is_err(), "{file}");
             fs::remove_dir(obstacle).unwrap();
             assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Corrupt(_)]), "{file}");
         }
-        store.create_allocation(&assigned, &StoredProgress::default()).unwrap();
+        store.create_allocation(&assigned, &StoredRunnerState::default()).unwrap();
         assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Intact(..)]));
     }
 
@@ -424,7 +424,7 @@ mod tests {
             let allocation = Allocation { id, ..Allocation::default() };
             store.put_assigned(&AssignedAllocation { allocation, job: None }).unwrap();
             let tasks = [("t".into(), StoredTask { phase, ..StoredTask::default() })].into();
-            store.put_progress(id, &StoredProgress { tasks, ..StoredProgress::default() }).unwrap();
+            store.put_progress(id, &StoredRunnerState { tasks, ..StoredRunnerState::default() }).unwrap();
         }
         assert_eq!(suspended(), [false, false, false]);
         write(dir.path(), BOOT_ID_FILE, &"another", Durability::Unsynced).unwrap();

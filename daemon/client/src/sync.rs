@@ -16,12 +16,12 @@ use nomadd_runtime::{Backoff, TaskKind};
 use nomadd_text::error_chain;
 
 use crate::allocation::shared::RunnerMessage;
-use crate::client::Inner;
+use crate::client::ClientInner;
 use crate::fingerprint;
 
 /// The first retry comes quickly, because the server may be just starting.
-fn new_backoff(inner: &Inner, max: Duration) -> Backoff {
-    Backoff::new(Duration::from_millis(5), max).with_jitter(&inner.context.runtime.seeds, 0.25)
+fn new_backoff(inner: &ClientInner, max: Duration) -> Backoff {
+    Backoff::new(Duration::from_millis(5), max).with_jitter(&inner.context.runtime.random, 0.25)
 }
 
 const MAX_REGISTER_BACKOFF: Duration = Duration::from_secs(15);
@@ -45,14 +45,14 @@ async fn with_timeout<T>(future: impl Future<Output = Result<T, RpcError>>) -> R
 }
 
 /// Resolves when the servers accept another agent as this node.
-pub async fn wait_until_displaced(inner: &Inner) {
+pub async fn wait_until_displaced(inner: &ClientInner) {
     let mut registrations = inner.registrations.subscribe();
     // The sender lives as long as the client.
     drop(registrations.wait_for(|count| *count == 0).await);
 }
 
 /// Registers the node and sends heartbeats. Registers again when a server does not know the node.
-pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
+pub async fn heartbeat_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>) {
     let mut registration_requests = inner.context.metadata.registration_requests();
     // Constraints use cloud attributes to exclude nodes, so these get a moment to arrive before the node is
     // schedulable.
@@ -68,7 +68,7 @@ pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) 
             // Half the TTL, with jitter, so that one lost heartbeat does no harm.
             let interval = ttl / 2;
             let delay = if failures > 0 { (interval / 4).min(Duration::from_secs(5)) } else { interval };
-            let delay = delay + inner.context.runtime.seeds.jitter(delay / 8);
+            let delay = delay + inner.context.runtime.random.jitter(delay / 8);
             // A change of the fingerprint leads to a new registration.
             tokio::select! {
                 _ = registration_requests.changed() => break,
@@ -106,7 +106,7 @@ pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) 
     }
 }
 
-async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
+async fn register(inner: &ClientInner, connection: &dyn Connection) -> Duration {
     let mut backoff = new_backoff(inner, MAX_REGISTER_BACKOFF);
     let mut logged_reason = String::new();
     loop {
@@ -142,7 +142,7 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
 }
 
 /// Keeps the subscription to the node's allocations open, and applies its messages.
-pub async fn alloc_watch_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
+pub async fn alloc_watch_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>) {
     let mut registrations = inner.registrations.subscribe();
     let mut backoff = new_backoff(&inner, MAX_SUBSCRIBE_BACKOFF);
     loop {
@@ -189,7 +189,7 @@ pub async fn alloc_watch_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>
 }
 
 /// Enforces `stop_on_client_after`. It is a separate loop, so that a hanging RPC cannot delay it.
-pub async fn disconnect_loop(inner: Arc<Inner>) {
+pub async fn disconnect_loop(inner: Arc<ClientInner>) {
     loop {
         tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
         inner.check_contact();
@@ -198,7 +198,7 @@ pub async fn disconnect_loop(inner: Arc<Inner>) {
 
 /// Persists the time of the last server contact while a job has `stop_on_client_after`, so that the next agent
 /// continues from it. To save writes it may lag by a tenth of that duration, by which tasks may stop early.
-pub async fn persist_contact_loop(inner: Arc<Inner>) {
+pub async fn persist_contact_loop(inner: Arc<ClientInner>) {
     let mut persisted = Duration::ZERO;
     loop {
         tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
@@ -216,12 +216,12 @@ pub async fn persist_contact_loop(inner: Arc<Inner>) {
 }
 
 /// Reports that this agent is stopping gracefully, so that the servers wait for it.
-pub async fn report_stopping(inner: &Inner, connection: &dyn Connection) {
+pub async fn report_stopping(inner: &ClientInner, connection: &dyn Connection) {
     report_event(inner, connection, AGENT_STOPPING_EVENT).await;
 }
 
 /// Reports a node event, if a server is reachable right now.
-pub async fn report_event(inner: &Inner, connection: &dyn Connection, message: &str) {
+pub async fn report_event(inner: &ClientInner, connection: &dyn Connection, message: &str) {
     let event = NodeEvent {
         message: message.to_owned(),
         subsystem: "Cluster".to_owned(),
@@ -237,7 +237,7 @@ pub async fn report_event(inner: &Inner, connection: &dyn Connection, message: &
 }
 
 /// Sends allocation updates to the servers, one batch at a time.
-pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
+pub async fn alloc_sync_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>) {
     let mut registrations = inner.registrations.subscribe();
     let mut backoff = new_backoff(&inner, MAX_UPDATE_BACKOFF);
     loop {
@@ -280,7 +280,7 @@ pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>)
 }
 
 /// Servers store services only once all of them are upgraded. Until then the runners resend theirs at intervals.
-fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
+fn resend_services_later(inner: &ClientInner, updates: &[AllocationUpdate]) {
     let deferred =
         updates.iter().filter(|update| update.services.as_ref().is_some_and(|services| !services.is_empty()));
     let runners: Vec<_> =
@@ -294,7 +294,7 @@ fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
     });
 }
 
-impl Inner {
+impl ClientInner {
     /// The status that the node reports. During a host shutdown it keeps its allocations and accepts no new ones.
     fn node_status(&self) -> NodeStatus {
         if self.host_shutdown.load(Ordering::Acquire) { NodeStatus::Initializing } else { NodeStatus::Ready }

@@ -177,7 +177,7 @@ impl UpdateQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nomadd_model::{ClientStatus, TaskEventKind, TaskState, Text, detail};
+    use nomadd_model::{ClientStatus, SharedStr, TaskEventKind, TaskState, detail};
 
     fn update(id: u8, client_status: ClientStatus) -> AllocationUpdate {
         AllocationUpdate { id: AllocationId::from_random([id; 16]), client_status, ..AllocationUpdate::default() }
@@ -210,7 +210,7 @@ mod tests {
         for (id, length) in [(1, 10), (2, 10), (3, MAX_BATCH_BYTES), (4, 2 * MAX_BATCH_BYTES), (5, 10)] {
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1));
             let events = vec![event.with_detail(detail::DRIVER_ERROR, "x".repeat(length))];
-            let task_states = BTreeMap::from([(Text::from("web"), TaskState { events, ..TaskState::default() })]);
+            let task_states = BTreeMap::from([(SharedStr::from("web"), TaskState { events, ..TaskState::default() })]);
             updates.put(AllocationUpdate { task_states, ..update(id, ClientStatus::Failed) }, Urgency::Immediate);
         }
         let mut counts = Vec::new();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nomadd_model::HostVolumeInfo;
 use nomadd_runtime::TaskKind;
 
-use crate::client::{Client, Inner};
+use crate::client::{Client, ClientInner};
 use crate::config::HostVolume;
 use crate::fingerprint::{self, PendingVolume, ProbedVolumes};
 
@@ -54,7 +54,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientInner {
     /// Offers each pending volume once it is available, unless the configuration was reloaded since `generation`.
     pub(crate) fn offer_pending_volumes(self: &Arc<Self>, pending: Vec<PendingVolume>, generation: u64) {
         for pending_volume in pending {

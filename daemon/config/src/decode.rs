@@ -27,7 +27,7 @@ use crate::tree::{self, Entry, Node};
 
 /// A valid configuration and its warnings.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedConfig {
     /// The configuration.
     pub config: Config,
     /// Unknown keys, keys without effect and suspicious values.
@@ -38,7 +38,12 @@ pub struct Loaded {
 
 /// Merges the defaults, `sources` and `flags`, in that order, and decodes the result. Each flag is an HCL fragment such
 /// as `log_level = "DEBUG"`.
-pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Interfaces) -> Result<Loaded, Problems> {
+pub fn load(
+    mode: Mode,
+    sources: &[Source],
+    flags: &[String],
+    interfaces: &Interfaces,
+) -> Result<LoadedConfig, Problems> {
     let mut diagnostics = Diagnostics::default();
     let mut merged = BTreeMap::new();
     let flags: Vec<Source> =
@@ -57,7 +62,7 @@ pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Inter
     decoder.check_values(Block(Some(&merged)), &config);
     decoder.warn_about_ineffective_keys(Block(Some(&merged)), &config);
     if decoder.problems.is_empty() {
-        return Ok(Loaded { config, warnings: decoder.warnings, raw: RawConfig(merged) });
+        return Ok(LoadedConfig { config, warnings: decoder.warnings, raw: RawConfig(merged) });
     }
     // A misspelt key may be the cause of the errors, so the warnings are reported with them.
     let warnings = decoder.warnings.into_iter();

@@ -17,7 +17,7 @@ pub mod tree;
 
 pub use address::{Interface, Interfaces};
 pub use agent::*;
-pub use decode::{Loaded, load};
+pub use decode::{LoadedConfig, load};
 pub use files::{Source, read};
 pub use integrations::{Acl, Artifact, Consul, DefaultIdentity, Ui, UpstreamTls, Vault};
 pub use problem::{DataError, Position, Problems, Warning};

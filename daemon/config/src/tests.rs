@@ -26,7 +26,7 @@ fn source(name: &str, text: &str) -> Source {
     Source { name: name.into(), text: text.into() }
 }
 
-fn load_files(files: &[(&str, &str)], flags: &str) -> Result<Loaded, Problems> {
+fn load_files(files: &[(&str, &str)], flags: &str) -> Result<LoadedConfig, Problems> {
     let sources: Vec<Source> = files.iter().map(|(name, text)| source(name, text)).collect();
     load(Mode::Configured, &sources, &[flags.to_owned()], &interfaces())
 }
@@ -93,7 +93,7 @@ fn a_later_file_replaces_driver_config_and_warns_about_booleans_it_cannot_reset(
     };
     let first = format!("{SERVER}{}", drivers("enabled = true", "allow_privileged = true"));
     let second = format!("{}server {{ enabled = false }}\n", drivers("enabled = false", ""));
-    let Loaded { config, warnings, .. } = load_files(&[("a.hcl", &first), ("b.hcl", &second)], "").unwrap();
+    let LoadedConfig { config, warnings, .. } = load_files(&[("a.hcl", &first), ("b.hcl", &second)], "").unwrap();
     assert_eq!(config.plugins["raw_exec"]["enabled"], false);
     assert_eq!(config.plugins["docker"]["allow_privileged"], true, "an empty block changes nothing");
     assert!(config.server.enabled);

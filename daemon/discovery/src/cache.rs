@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use nomadd_model::{DataKey, DataValue};
-use nomadd_runtime::{Backoff, Runtime, Seeds, TaskKind};
+use nomadd_runtime::{Backoff, RandomSource, Runtime, TaskKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -111,8 +111,12 @@ impl Cache {
 
     fn subscribe(&self, key: &Arc<DataKey>) -> Entry {
         let (sender, removed) = (watch::Sender::new(None), CancellationToken::new());
-        let subscription =
-            run_subscription(Arc::clone(&self.0.source), Arc::clone(key), sender.clone(), self.0.runtime.seeds.clone());
+        let subscription = run_subscription(
+            Arc::clone(&self.0.source),
+            Arc::clone(key),
+            sender.clone(),
+            self.0.runtime.random.clone(),
+        );
         let expiry = expire_when_idle(Arc::downgrade(&self.0), Arc::clone(key));
         let guard = removed.clone().drop_guard();
         self.0.runtime.tasks.spawn(TaskKind::Background, async move {
@@ -181,8 +185,13 @@ impl Watch {
 }
 
 /// Keeps a key subscribed and publishes its values.
-async fn run_subscription(source: Arc<dyn Source>, key: Arc<DataKey>, sender: watch::Sender<Slot>, seeds: Seeds) {
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&seeds, 1.0);
+async fn run_subscription(
+    source: Arc<dyn Source>,
+    key: Arc<DataKey>,
+    sender: watch::Sender<Slot>,
+    random: RandomSource,
+) {
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&random, 1.0);
     loop {
         let started = Instant::now();
         if let Err(error) = publish_updates(&*source, &key, &sender).await {

@@ -81,7 +81,7 @@ impl Responder {
             name: &query.name,
             record_type: query.query_type,
             limit,
-            seed: self.runtime.seeds.seed(),
+            seed: self.runtime.random.next_u64(),
             serial: u32::try_from(self.runtime.clock.now().0 / 1_000_000_000).unwrap_or(u32::MAX),
             identity: &self.identity,
         };

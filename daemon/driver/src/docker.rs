@@ -134,7 +134,7 @@ impl Docker {
         keys::reject_unsupported(&reader)?;
         let source = ImageSource::read(&reader)?;
         let platform = Platform::host();
-        let image = source.reference.familiar();
+        let image = source.reference.familiar_name();
         if !source.force_pull
             && let Some(manifest) = puller.find(&source.reference, &platform).await
         {
@@ -208,7 +208,7 @@ impl Docker {
             store.image(&digest, &Platform::host()).map_err(|error| host_error(&error))?.ok_or_else(collected_error)?;
         let id = task.id.cgroup_name();
         remote::unmount_all(store, &id).map_err(|error| host_error(&error))?;
-        let rootfs = rootfs::create(store, &id, &image, puller.helper(), rootfs::Layering::Overlay);
+        let rootfs = rootfs::create(store, &id, &image, puller.helper(), rootfs::LayerMode::Overlay);
         let rootfs = rootfs.map_err(|error| host_error(&error))?;
         drop(store_lock);
         let (settings, helper, root) = (&self.config, puller.helper(), rootfs.path.as_path());

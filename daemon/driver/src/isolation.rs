@@ -19,7 +19,7 @@ use nomadd_taskconfig::resources::ResourceOptions;
 use nomadd_text::error_chain;
 
 use crate::denied::DeniedIds;
-use crate::identity;
+use crate::host_user;
 use crate::registry::PrepareError;
 use crate::resources;
 use crate::schema::{ConfigError, ConfigReader};
@@ -161,7 +161,7 @@ impl Isolation {
             log,
             state_directory,
             kill_signal,
-            signal_source: _,
+            kill_signal_origin: _,
             kill_timeout,
         } = task;
         let rlimits = resources::apply(self.check(config)?, config, &mut limits)?;
@@ -180,7 +180,7 @@ impl Isolation {
             }
             (user, false) => self.denied_ids.lookup_user(user.as_deref().unwrap_or(DEFAULT_USER))?,
         };
-        let login = identity::set_login_variables(&mut env, &user);
+        let login = host_user::set_login_variables(&mut env, &user);
         let working_directory = work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
         container.namespaces.pid = to_supervisor_mode(namespace_mode(config, "pid_mode")?.unwrap_or(self.pid));

@@ -7,7 +7,7 @@
 mod denied;
 pub mod docker;
 pub mod exec;
-pub mod identity;
+pub mod host_user;
 mod isolation;
 pub mod java;
 pub mod mock;
@@ -30,6 +30,6 @@ pub use nomadd_oci::store::remove_tree;
 pub use nomadd_taskconfig::schema;
 pub use qemu::QemuConfig;
 pub use raw_exec::RawExecConfig;
-pub use registry::{Capabilities, DriverConfig, Fingerprint, Launch, PrepareError, Registry};
+pub use registry::{Capabilities, DriverConfig, Fingerprint, LaunchSpec, PrepareError, Registry};
 pub use schema::ConfigError;
-pub use task::{SignalSource, TaskContext, TaskNetwork, TaskVolume};
+pub use task::{KillSignalOrigin, TaskContext, TaskNetwork, TaskVolume};

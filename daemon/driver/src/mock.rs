@@ -9,7 +9,7 @@ use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_supervisor::logs::{Rotation, Stream, Writer};
 use nomadd_supervisor::{
     ExecError, ExecRequest, ExecSession, ExitStatus, Handle, LogSpec, Process, SignalError, StartError, StatsError,
-    TaskConditions, TaskHandleId, Usage,
+    TaskHandleId, TaskWarnings, Usage,
 };
 use nomadd_taskconfig::mock::KEYS;
 use serde_json::Value;
@@ -288,8 +288,8 @@ impl Process for MockProcess {
         None
     }
 
-    fn conditions(&self) -> watch::Receiver<TaskConditions> {
-        watch::channel(TaskConditions::default()).1
+    fn warnings(&self) -> watch::Receiver<TaskWarnings> {
+        watch::channel(TaskWarnings::default()).1
     }
 
     async fn destroy(&self) {

@@ -84,7 +84,7 @@ impl Qemu {
             log,
             state_directory,
             kill_signal,
-            signal_source: _,
+            kill_signal_origin: _,
             kill_timeout,
         } = task;
         let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;

@@ -11,7 +11,7 @@ use nomadd_taskconfig::isolation::is_normal_absolute;
 use nomadd_taskconfig::raw_exec::{KEYS, check, oom_score_adj, work_dir};
 
 use crate::denied::DeniedIds;
-use crate::identity;
+use crate::host_user;
 use crate::isolation::sort_outermost_first;
 use crate::registry::{DriverState, PrepareError};
 use crate::resources;
@@ -76,7 +76,7 @@ impl RawExec {
             log,
             state_directory,
             kill_signal,
-            signal_source: _,
+            kill_signal_origin: _,
             kill_timeout,
         } = task;
         let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
@@ -84,7 +84,7 @@ impl RawExec {
         let user = user.filter(|user| !user.is_empty());
         let resolved_user = self.check_user(user.as_deref())?.filter(|_| user.is_some());
         let login = resolved_user
-            .map(|resolved_user| identity::set_login_variables(&mut env, &resolved_user))
+            .map(|resolved_user| host_user::set_login_variables(&mut env, &resolved_user))
             .unwrap_or_default();
         let (work_dir, oom_score_adj) = (work_dir(&config)?, oom_score_adj(&config)?);
         let denied = config.strings("denied_envvars");

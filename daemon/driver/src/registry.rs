@@ -107,7 +107,7 @@ pub enum Support {
 
 /// A prepared task, ready to start.
 #[derive(Debug)]
-pub enum Launch {
+pub enum LaunchSpec {
     /// A process, for the supervisor.
     Process(Box<ProcessSpec>),
     /// A virtual machine, which is stopped through a guest shutdown.
@@ -118,7 +118,7 @@ pub enum Launch {
     Mock(Box<MockSpec>),
 }
 
-impl Launch {
+impl LaunchSpec {
     /// Starts the task.
     pub async fn start(self, supervisor: &dyn Supervisor, runtime: &Runtime) -> Result<Handle, StartError> {
         match self {
@@ -426,7 +426,7 @@ impl Registry {
     }
 
     /// Prepares a task for its start. Blocks on small files and the user database, so call it on a blocking thread.
-    pub fn prepare(&self, driver: &str, task: TaskContext) -> Result<Launch, PrepareError> {
+    pub fn prepare(&self, driver: &str, task: TaskContext) -> Result<LaunchSpec, PrepareError> {
         if !self.available().contains(&driver) {
             let hint = nomadd_taskconfig::intended_driver(driver, self.available());
             return Err(PrepareError::NoDriver { driver: driver.to_owned(), hint });
@@ -436,15 +436,15 @@ impl Registry {
             return Err(PrepareError::NotMounted(missing));
         }
         match driver {
-            qemu::NAME => Ok(Launch::VirtualMachine(Box::new(self.qemu.prepare(task)?))),
-            raw_exec::NAME => Ok(Launch::Process(Box::new(self.raw_exec.prepare(task)?))),
-            exec::NAME => Ok(Launch::Process(Box::new(self.exec.prepare(task)?))),
-            java::NAME => Ok(Launch::Process(Box::new(self.java.prepare(task)?))),
+            qemu::NAME => Ok(LaunchSpec::VirtualMachine(Box::new(self.qemu.prepare(task)?))),
+            raw_exec::NAME => Ok(LaunchSpec::Process(Box::new(self.raw_exec.prepare(task)?))),
+            exec::NAME => Ok(LaunchSpec::Process(Box::new(self.exec.prepare(task)?))),
+            java::NAME => Ok(LaunchSpec::Process(Box::new(self.java.prepare(task)?))),
             name if docker::DRIVER_NAMES.contains(&name) => {
                 let (process, container_directory) = self.docker.prepare(driver, task)?;
-                Ok(Launch::Container(Box::new(process), container_directory))
+                Ok(LaunchSpec::Container(Box::new(process), container_directory))
             }
-            _ => Ok(Launch::Mock(Box::new(MockSpec::read(task.id, &task.config, task.log)?))),
+            _ => Ok(LaunchSpec::Mock(Box::new(MockSpec::read(task.id, &task.config, task.log)?))),
         }
     }
 }

@@ -40,14 +40,14 @@ pub struct TaskContext {
     /// The task's `kill_signal`, by number.
     pub kill_signal: i32,
     /// Where `kill_signal` comes from.
-    pub signal_source: SignalSource,
+    pub kill_signal_origin: KillSignalOrigin,
     /// The task's `kill_timeout`.
     pub kill_timeout: Duration,
 }
 
 /// The origin of a task's kill signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SignalSource {
+pub enum KillSignalOrigin {
     /// The job sets it.
     Job,
     /// It is the driver's default, which an image's `STOPSIGNAL` overrides.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nomadd_supervisor::{Labels, Limits, LogSpec, TaskHandleId};
 use serde_json::Value;
 
-use crate::task::{SignalSource, TaskContext, TaskNetwork};
+use crate::task::{KillSignalOrigin, TaskContext, TaskNetwork};
 
 pub fn context(config: Value) -> TaskContext {
     TaskContext {
@@ -30,7 +30,7 @@ pub fn context(config: Value) -> TaskContext {
         },
         state_directory: "/tmp/x".into(),
         kill_signal: 2,
-        signal_source: SignalSource::Driver,
+        kill_signal_origin: KillSignalOrigin::Driver,
         kill_timeout: Duration::from_secs(5),
     }
 }

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_driver::registry::{DriverState, Support};
-use nomadd_driver::{DriverConfig, Launch, MockSpec, RawExecConfig, Registry, SignalSource, TaskContext, TaskNetwork};
+use nomadd_driver::{
+    DriverConfig, KillSignalOrigin, LaunchSpec, MockSpec, RawExecConfig, Registry, TaskContext, TaskNetwork,
+};
 use nomadd_runtime::Runtime;
 use nomadd_supervisor::logs::{Stream, list};
 use nomadd_supervisor::{ExitStatus, Handle, Labels, Limits, LogSpec, SignalError, StartError, TaskHandleId};
@@ -141,12 +143,12 @@ fn registry_prepares_known_drivers_and_rejects_unknown_ones() {
         log: log_spec(Path::new("/tmp")),
         state_directory: PathBuf::from("/tmp/state"),
         kill_signal: 2,
-        signal_source: SignalSource::Driver,
+        kill_signal_origin: KillSignalOrigin::Driver,
         kill_timeout: Duration::from_secs(5),
     };
     let launch = registry.prepare("raw_exec", context(json!({"command": "sh"}))).unwrap();
-    assert!(matches!(launch, Launch::Process(_)));
-    assert!(matches!(registry.prepare("mock_driver", context(json!({}))).unwrap(), Launch::Mock(_)));
+    assert!(matches!(launch, LaunchSpec::Process(_)));
+    assert!(matches!(registry.prepare("mock_driver", context(json!({}))).unwrap(), LaunchSpec::Mock(_)));
     let error = registry.prepare("rawexec", context(json!({}))).unwrap_err().to_string();
     assert_eq!(error, "driver \"rawexec\" is not available on this node; did you mean \"raw_exec\"?");
     assert_eq!(registry.capabilities("raw_exec").unwrap().exec, Support::Supported);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 use crate::identity::{Identity, MAX_NAME_LENGTH};
 
@@ -185,7 +185,7 @@ fn get_identity(buf: &mut impl Buf) -> Result<Identity, CodecError> {
     let mut name = [0; MAX_NAME_LENGTH];
     let name = name.get_mut(..length).ok_or(CodecError::Malformed)?;
     buf.copy_to_slice(name);
-    let name = Text::from(std::str::from_utf8(name).map_err(|_| CodecError::Malformed)?);
+    let name = SharedStr::from(std::str::from_utf8(name).map_err(|_| CodecError::Malformed)?);
     let generation = buf.try_get_u64().map_err(|_| CodecError::Malformed)?;
     let ip = match get_u8(buf)? {
         4 => IpAddr::from(get_array::<4>(buf)?),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_runtime::Runtime;
 
 use crate::keyring::Keyring;
@@ -14,13 +14,13 @@ use crate::keyring::Keyring;
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Unique in the pool: NAME.REGION of a server, the id of a node.
-    pub name: Text,
+    pub name: SharedStr,
     /// The UDP and TCP bind address. Port 0 picks a free port.
     pub bind: SocketAddr,
     /// The address that other members dial. Port 0 means the bound port.
     pub advertise: SocketAddr,
     /// This member's tags.
-    pub tags: BTreeMap<Text, Text>,
+    pub tags: BTreeMap<SharedStr, SharedStr>,
     /// The encryption keys. `None` disables encryption.
     pub keyring: Option<Keyring>,
     /// The directory that stores the generation and known peers. With `None` the member does not rejoin after a

@@ -20,7 +20,7 @@ use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
 use foca::{Codec as _, Foca, OwnedNotification, PeriodicParams};
-use nomadd_model::{Text, Time};
+use nomadd_model::{SharedStr, Time};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
@@ -33,7 +33,7 @@ use self::timers::{TimerKind, Timers};
 use crate::codec::Codec;
 use crate::config::Timing;
 use crate::identity::Identity;
-use crate::member::{Dropped, Status};
+use crate::member::{DroppedPackets, Status};
 use crate::seal;
 use crate::wire::{NameConflict, Request, Version, decode, encode};
 
@@ -103,7 +103,7 @@ pub struct Core {
     codec: Codec,
     inbox: Inbox,
     /// Tags that arrived before foca reported their member.
-    early_tags: BTreeMap<Text, (Version, BTreeMap<Text, Text>)>,
+    early_tags: BTreeMap<SharedStr, (Version, BTreeMap<SharedStr, SharedStr>)>,
     identity: Identity,
     leave_state: LeaveState,
     table: Table,
@@ -119,7 +119,7 @@ pub struct Core {
     /// The sequence number of the last packet sent.
     sequence: u64,
     actions: Vec<Action>,
-    dropped: Dropped,
+    dropped: DroppedPackets,
     suspicions: u64,
     conflict: Option<String>,
     /// When a name conflict was last reported, for rate limiting.
@@ -130,7 +130,7 @@ pub struct Core {
 
 impl Core {
     /// Creates a member that knows no others. `seed` determines its random choices.
-    pub fn new(identity: Identity, tags: BTreeMap<Text, Text>, timing: Timing, seed: u64, now: Now) -> Self {
+    pub fn new(identity: Identity, tags: BTreeMap<SharedStr, SharedStr>, timing: Timing, seed: u64, now: Now) -> Self {
         let codec = Codec::default();
         let inbox = Inbox::new(timing.max_members);
         let foca_config = foca_config(&timing, 1);
@@ -156,7 +156,7 @@ impl Core {
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             sequence: 0,
             actions: Vec::new(),
-            dropped: Dropped::default(),
+            dropped: DroppedPackets::default(),
             suspicions: 0,
             conflict: None,
             conflict_reported_at: None,
@@ -192,7 +192,7 @@ impl Core {
         &self.table
     }
     /// The packets dropped by the core. The caller counts decryption failures.
-    pub fn dropped(&self) -> Dropped {
+    pub fn dropped(&self) -> DroppedPackets {
         self.dropped
     }
     /// The number of suspicions raised by this member.
@@ -241,7 +241,7 @@ impl Core {
             return;
         }
         match packet.split_first_chunk::<ENVELOPE_BYTES>() {
-            _ if packet.len() > MAX_PACKET_BYTES - seal::OVERHEAD => self.dropped.oversized += 1,
+            _ if packet.len() > MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD => self.dropped.oversized += 1,
             Some(([FOCA_PACKET, sequence @ ..], data)) => {
                 self.handle_foca_packet(now, u64::from_be_bytes(*sequence), data)
             }
@@ -461,7 +461,7 @@ fn foca_config(timing: &Timing, members: usize) -> foca::Config {
         max_transmissions: NonZeroU8::new(timing.transmissions(members)).unwrap_or(NonZeroU8::MIN),
         suspect_to_down_after: timing.suspicion_timeout(members),
         remove_down_after: Some(timing.reap_timeout),
-        max_packet_size: non_zero(MAX_PACKET_BYTES - seal::OVERHEAD - ENVELOPE_BYTES),
+        max_packet_size: non_zero(MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD - ENVELOPE_BYTES),
         notify_down_members: true,
         // The member list exchange over TCP replaces both.
         periodic_announce: None,

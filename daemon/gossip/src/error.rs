@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 /// An invalid gossip key, or a failure to generate one.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub enum KeyringError {
     #[error("{member} might be cut off, so nothing was changed: {reason}")]
     WouldIsolateMember {
         /// The member's name.
-        member: Text,
+        member: SharedStr,
         /// The problem on that member, and the remedy.
         reason: String,
     },
@@ -71,7 +71,7 @@ pub enum KeyringError {
 pub enum StartError {
     /// The name is invalid.
     #[error("the gossip name {0:?} is invalid: it must have 1 to 128 bytes and no control characters")]
-    InvalidName(Text),
+    InvalidName(SharedStr),
     /// The port cannot be bound.
     #[error("gossip cannot listen on {address} ({protocol}): see `ports.serf` and `addresses.serf`")]
     Bind {
@@ -141,7 +141,7 @@ pub enum JoinError {
     )]
     Conflict {
         /// The name.
-        name: Text,
+        name: SharedStr,
         /// The address of the member that keeps the name.
         holder: SocketAddr,
         /// This agent's address.
@@ -193,7 +193,7 @@ pub enum JoinError {
 pub enum ForceLeaveError {
     /// No member has this name.
     #[error("no member has the name {0}")]
-    UnknownMember(Text),
+    UnknownMember(SharedStr),
     /// The agent is stopping.
     #[error("the agent is stopping")]
     Stopped,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_runtime::{Runtime, TaskKind, Tasks};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -32,7 +32,7 @@ use crate::core::{Core, Now, check_tags};
 use crate::error::{ForceLeaveError, KeyringError, StartError, TagsError};
 use crate::identity::Identity;
 use crate::keyring::Keyring;
-use crate::member::{Dropped, JoinReport, KeyringReport, Member, Prune, Stats, Status};
+use crate::member::{DroppedPackets, JoinReport, KeyringReport, Member, Prune, Stats, Status};
 use crate::sockets::Sockets;
 use crate::wire::{KeyOperation, WireKey};
 
@@ -58,7 +58,7 @@ struct MemberView {
 
 /// What the tasks of a pool share.
 struct PoolState {
-    name: Text,
+    name: SharedStr,
     advertise: SocketAddr,
     keyring: Option<Keyring>,
     directory: Option<PathBuf>,
@@ -78,7 +78,7 @@ struct PoolState {
     counters: Counters,
     /// When a key mismatch was last logged.
     last_key_warning: Mutex<Option<Instant>>,
-    core_stats: Mutex<(Dropped, u64, Option<String>)>,
+    core_stats: Mutex<(DroppedPackets, u64, Option<String>)>,
 }
 
 impl PoolState {
@@ -155,7 +155,7 @@ impl Gossip {
         }
         let started_at = Instant::now();
         let now = Now { monotonic: Duration::ZERO, wall: runtime.clock.now() };
-        let core = Core::new(identity, tags, timing.clone(), runtime.seeds.seed(), now);
+        let core = Core::new(identity, tags, timing.clone(), runtime.random.next_u64(), now);
         let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
         let view =
             MemberView { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
@@ -260,7 +260,7 @@ impl Gossip {
     }
 
     /// Replaces this member's tags. Fails if they do not fit into a packet.
-    pub async fn set_tags(&self, tags: BTreeMap<Text, Text>) -> Result<(), TagsError> {
+    pub async fn set_tags(&self, tags: BTreeMap<SharedStr, SharedStr>) -> Result<(), TagsError> {
         self.0.with_core(move |core, now| core.set_tags(now, tags)).await.unwrap_or(Err(TagsError::Stopped))
     }
 
@@ -298,7 +298,7 @@ impl Gossip {
     /// Marks a failed member as `left`, or prunes it, on all members. For a live member see
     /// [`Member::reported_status`].
     pub async fn force_leave(&self, name: &str, prune: Prune) -> Result<(), ForceLeaveError> {
-        let name = Text::from(name);
+        let name = SharedStr::from(name);
         let result = self.0.with_core(move |core, now| core.force_leave(now, &name, prune));
         result.await.unwrap_or(Err(ForceLeaveError::Stopped))
     }

@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nomadd_model::{Host, Text};
+use nomadd_model::{Host, SharedStr};
 use nomadd_runtime::{Runtime, TaskKind};
 
 pub(crate) use self::locate::{LOCATE_MAGIC, respond as respond_to_locate};
 pub use self::locate::{LocateResponse, locate};
 pub use self::messages::{
-    Credentials, Observation, PoolCredentials, Probe, ProbeResult, Push, WitnessReport, WitnessRequest,
+    Credentials, Observation, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessReport, WitnessRequest,
 };
 pub use self::record::ServerRecord;
 pub use self::traffic::idle_bytes_per_second;
@@ -80,12 +80,12 @@ impl LocalHost {
         }
     }
 
-    fn member_name(&self) -> Text {
+    fn member_name(&self) -> SharedStr {
         self.server_id.as_ref().or(self.node_id.as_ref()).map(|id| id.as_str().into()).unwrap_or_default()
     }
 
-    fn tags(&self, record: Option<&ServerRecord>) -> BTreeMap<Text, Text> {
-        let truncate = |text: &str| Text::from(&text[..text.floor_char_boundary(MAX_NAME_LENGTH)]);
+    fn tags(&self, record: Option<&ServerRecord>) -> BTreeMap<SharedStr, SharedStr> {
+        let truncate = |text: &str| SharedStr::from(&text[..text.floor_char_boundary(MAX_NAME_LENGTH)]);
         let mut tags = BTreeMap::from([
             (NAME_TAG.into(), truncate(&self.name)),
             (REGION_TAG.into(), truncate(&self.region)),
@@ -134,7 +134,7 @@ pub enum PoolError {
 
 /// This agent's membership of the host pool; a clone shares it.
 #[derive(Clone, Debug)]
-pub struct HostPool(Arc<Inner>);
+pub struct HostGossipPool(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -156,7 +156,7 @@ struct State {
     verified: BTreeMap<ServerRecord, bool>,
 }
 
-impl HostPool {
+impl HostGossipPool {
     /// Creates a pool that starts once credentials are applied.
     pub fn new(local: LocalHost, sockets: Sockets, advertise: SocketAddr, timing: Timing, runtime: Runtime) -> Self {
         let (state, apply_lock) = Default::default();
@@ -276,7 +276,7 @@ impl HostPool {
         members.into_iter().filter_map(to_host).collect()
     }
 
-    async fn start(&self, keys: Vec<GossipKey>, tags: BTreeMap<Text, Text>) -> Result<Gossip, PoolError> {
+    async fn start(&self, keys: Vec<GossipKey>, tags: BTreeMap<SharedStr, SharedStr>) -> Result<Gossip, PoolError> {
         let Inner { local, sockets, advertise, timing, runtime, .. } = &*self.0;
         let config = Config {
             name: local.member_name(),

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use serde::{Deserialize, Serialize};
 
 /// The longest name in bytes: three identities and a broadcast have to fit into one packet.
@@ -15,7 +15,7 @@ pub const MAX_NAME_LENGTH: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Identity {
     /// Unique in the pool.
-    pub name: Text,
+    pub name: SharedStr,
     /// Its gossip address.
     pub address: SocketAddr,
     /// Increases with every restart or refuted death. At least the start time, in Unix milliseconds.

@@ -31,5 +31,5 @@ pub use error::{ForceLeaveError, JoinError, KeyError, KeyringError, StartError, 
 pub use handle::Gossip;
 pub use key::{GossipKey, generate_key};
 pub use keyring::Keyring;
-pub use member::{Dropped, JoinReport, KeyringReport, Member, Prune, Stats, Status};
+pub use member::{DroppedPackets, JoinReport, KeyringReport, Member, Prune, Stats, Status};
 pub use sockets::Sockets;

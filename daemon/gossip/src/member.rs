@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 use crate::error::JoinError;
 use crate::key::GossipKey;
@@ -48,11 +48,11 @@ impl fmt::Display for Status {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Unique in the pool.
-    pub name: Text,
+    pub name: SharedStr,
     /// Its gossip address.
     pub address: SocketAddr,
     /// The tags that it publishes.
-    pub tags: BTreeMap<Text, Text>,
+    pub tags: BTreeMap<SharedStr, SharedStr>,
     /// Its status.
     pub status: Status,
     /// Increases with every restart or refuted death.
@@ -97,7 +97,7 @@ pub struct KeyringReport {
     /// Members that responded, with success or an error.
     pub responses: usize,
     /// The errors, by member.
-    pub errors: BTreeMap<Text, String>,
+    pub errors: BTreeMap<SharedStr, String>,
     /// How many members hold each key.
     pub keys: BTreeMap<GossipKey, usize>,
     /// How many members have each key as primary.
@@ -106,7 +106,7 @@ pub struct KeyringReport {
 
 /// Packets and connections that were dropped, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Dropped {
+pub struct DroppedPackets {
     /// Not of this protocol or version.
     pub foreign: u64,
     /// Encrypted with an unknown key, or modified in transit.
@@ -129,7 +129,7 @@ pub struct Dropped {
     pub overload: u64,
 }
 
-impl Dropped {
+impl DroppedPackets {
     /// The sum of all reasons.
     pub const fn total(&self) -> u64 {
         self.foreign
@@ -153,7 +153,7 @@ pub struct Stats {
     /// Packets sent.
     pub sent: u64,
     /// Dropped packets and connections.
-    pub dropped: Dropped,
+    pub dropped: DroppedPackets,
     /// Members by status.
     pub members: BTreeMap<Status, usize>,
     /// Suspicions that this member raised.

@@ -19,7 +19,7 @@ const NONCE_LEN: usize = 12;
 const HEADER_LEN: usize = 1 + size_of::<KeyId>() + NONCE_LEN;
 const TAG_LEN: usize = 16;
 /// The number of bytes that encryption adds.
-pub const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
+pub const ENCRYPTION_OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 /// Associated data of datagrams.
 pub const DATAGRAM_AAD: &[u8] = b"datagram";
 
@@ -52,7 +52,7 @@ pub fn seal(keyring: Option<&Keyring>, aad: &[u8], bytes: &[u8]) -> Option<Vec<u
     let cipher = keyring.primary()?;
     let mut nonce = [0; NONCE_LEN];
     crate::key::fill_random(&mut nonce).ok()?;
-    let mut packet = Vec::with_capacity(OVERHEAD + bytes.len());
+    let mut packet = Vec::with_capacity(ENCRYPTION_OVERHEAD + bytes.len());
     packet.push(SEALED);
     packet.extend_from_slice(&cipher.id);
     packet.extend_from_slice(&nonce);
@@ -110,7 +110,7 @@ mod tests {
         let (key_a, key_b) = (generate_key().unwrap(), generate_key().unwrap());
         let (a, b, both) = (keyring_with(&[&key_a]), keyring_with(&[&key_b]), keyring_with(&[&key_b, &key_a]));
         let packet = seal(Some(&a), DATAGRAM_AAD, b"hello").unwrap();
-        assert_eq!(packet.len(), 5 + OVERHEAD);
+        assert_eq!(packet.len(), 5 + ENCRYPTION_OVERHEAD);
         assert_eq!(open(Some(&a), DATAGRAM_AAD, &packet).unwrap(), b"hello");
         assert_eq!(open(Some(&both), DATAGRAM_AAD, &packet).unwrap(), b"hello");
         assert_eq!(open(Some(&b), DATAGRAM_AAD, &packet), Err(DecryptError::WrongKey));

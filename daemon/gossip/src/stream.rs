@@ -6,7 +6,7 @@
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::keyring::Keyring;
-use crate::seal::{DecryptError, OVERHEAD, REJECTION, open, seal};
+use crate::seal::{DecryptError, ENCRYPTION_OVERHEAD, REJECTION, open, seal};
 
 /// The maximum number of message bytes in one frame.
 const CHUNK_SIZE: usize = 64 * 1024;
@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
     pub async fn receive(&mut self, max: usize) -> Result<Vec<u8>, StreamError> {
         let mut message = Vec::new();
         loop {
-            let packet = read_frame(&mut self.stream, CHUNK_SIZE + OVERHEAD + 1).await?;
+            let packet = read_frame(&mut self.stream, CHUNK_SIZE + ENCRYPTION_OVERHEAD + 1).await?;
             let aad = self.associated_data(self.received, matches!(self.side, Side::Listener));
             let frame = open(self.keyring.as_ref(), &aad, &packet).map_err(StreamError::Decrypt)?;
             self.received += 1;
@@ -261,13 +261,13 @@ mod tests {
         let (a, mut downstream) = tokio::io::duplex(1 << 20);
         let (mut upstream, b) = tokio::io::duplex(1 << 20);
         let recording = async {
-            let mut recorded = vec![0; 4 + OVERHEAD + RANDOM_LEN];
+            let mut recorded = vec![0; 4 + ENCRYPTION_OVERHEAD + RANDOM_LEN];
             downstream.read_exact(&mut recorded).await.unwrap();
             upstream.write_all(&recorded).await.unwrap();
-            let mut welcome = vec![0; 4 + OVERHEAD + RANDOM_LEN];
+            let mut welcome = vec![0; 4 + ENCRYPTION_OVERHEAD + RANDOM_LEN];
             upstream.read_exact(&mut welcome).await.unwrap();
             downstream.write_all(&welcome).await.unwrap();
-            let mut message = vec![0; 4 + OVERHEAD + 1 + 5];
+            let mut message = vec![0; 4 + ENCRYPTION_OVERHEAD + 1 + 5];
             downstream.read_exact(&mut message).await.unwrap();
             upstream.write_all(&message).await.unwrap();
             recorded.extend_from_slice(&message);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
@@ -75,7 +75,7 @@ pub struct Entry {
     #[serde(rename = "v", default)]
     pub version: Version,
     #[serde(rename = "g", default)]
-    pub tags: BTreeMap<Text, Text>,
+    pub tags: BTreeMap<SharedStr, SharedStr>,
 }
 
 /// A custom broadcast about a member.
@@ -83,7 +83,7 @@ pub struct Entry {
 pub struct Announcement {
     /// The member's name.
     #[serde(rename = "n")]
-    pub name: Text,
+    pub name: SharedStr,
     /// The member's generation.
     #[serde(rename = "g")]
     pub generation: u64,
@@ -95,7 +95,7 @@ pub struct Announcement {
 pub enum BroadcastKind {
     /// The member's new tags.
     #[serde(rename = "t")]
-    Tags { version: Version, tags: BTreeMap<Text, Text> },
+    Tags { version: Version, tags: BTreeMap<SharedStr, SharedStr> },
     /// It is about to leave.
     #[serde(rename = "l")]
     Leaving {},
@@ -179,7 +179,7 @@ pub enum Response {
     Keyring { keys: Vec<WireKey>, error: Option<String> },
     /// The claimed name already belongs to the member at `holder`.
     Conflict {
-        name: Text,
+        name: SharedStr,
         holder: SocketAddr,
         #[serde(rename = "own")]
         claimant: SocketAddr,
@@ -193,7 +193,7 @@ pub enum Response {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameConflict {
     #[serde(rename = "n")]
-    pub name: Text,
+    pub name: SharedStr,
     #[serde(rename = "h")]
     pub holder: SocketAddr,
     #[serde(rename = "o")]
@@ -213,7 +213,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
 }
 
 /// The size of tags in a packet, in bytes.
-pub fn tags_length(tags: &BTreeMap<Text, Text>) -> usize {
+pub fn tags_length(tags: &BTreeMap<SharedStr, SharedStr>) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len() + 4).sum()
 }
 

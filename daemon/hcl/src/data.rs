@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::hcl1::{self, Grammar};
-use crate::native;
+use crate::hcl2;
 use crate::source::File;
 use lower::Lowerer;
 
@@ -130,7 +130,7 @@ pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMa
     // Only the HCL1 parser ends a comment at a lone CR, which a file with mixed line ends may have.
     if !has_templates
         && !text.contains('\r')
-        && let Ok(body) = native::parse_body(&text)
+        && let Ok(body) = hcl2::parse_body(&text)
         && let Ok(entries) = lowerer.body(&body, 0)
     {
         return Ok(entries);

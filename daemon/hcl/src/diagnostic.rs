@@ -1,6 +1,6 @@
 //! Errors with a position, a source line and a suggestion.
 //!
-//! `Problem` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has Nomad's
+//! `RawDiagnostic` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has Nomad's
 //! format.
 
 use std::borrow::Cow;
@@ -50,7 +50,7 @@ impl Diagnostic {
     }
 
     /// Returns the first line: position, summary and detail, as Nomad prints them.
-    pub fn headline(&self) -> String {
+    pub fn one_line(&self) -> String {
         let Self { file, line, column, end_line, end_column, summary, detail, .. } = self;
         if *line == 0 {
             format!("{file}: {summary}; {detail}")
@@ -61,8 +61,8 @@ impl Diagnostic {
         }
     }
 
-    pub fn from_problem(file: &File<'_>, problem: Problem) -> Self {
-        let ProblemDetails { span, summary, detail, suggestion } = *problem.0;
+    pub fn from_problem(file: &File<'_>, diagnostic: RawDiagnostic) -> Self {
+        let RawDiagnosticDetails { span, summary, detail, suggestion } = *diagnostic.0;
         let ((line, column), (end_line, end_column)) = (file.position(span.start), file.position(span.end));
         // One replacement for each control character keeps the carets aligned and the terminal safe.
         let printable = |c: char| if c != '\t' && nomadd_text::is_terminal_control(c) { '\u{fffd}' } else { c };
@@ -77,7 +77,7 @@ const MAX_LINE_CHARS: usize = 400;
 
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.headline())?;
+        f.write_str(&self.one_line())?;
         if self.line != 0 {
             let number = self.line.to_string();
             let indent: String =
@@ -116,8 +116,8 @@ impl fmt::Display for Errors {
 
 impl Errors {
     /// Formats one line per error, without source lines, as the API returns them.
-    pub fn headlines(&self) -> String {
-        self.0.iter().map(Diagnostic::headline).collect::<Vec<_>>().join("\n")
+    pub fn one_line_messages(&self) -> String {
+        self.0.iter().map(Diagnostic::one_line).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -129,34 +129,34 @@ impl From<Diagnostic> for Errors {
 
 /// An error at a span of the text being parsed.
 #[derive(Clone, Debug)]
-pub struct Problem(Box<ProblemDetails>);
+pub struct RawDiagnostic(Box<RawDiagnosticDetails>);
 
 #[derive(Clone, Debug)]
-pub struct ProblemDetails {
+pub struct RawDiagnosticDetails {
     pub span: Span,
     pub summary: Cow<'static, str>,
     pub detail: String,
     pub suggestion: Option<String>,
 }
 
-impl Deref for Problem {
-    type Target = ProblemDetails;
-    fn deref(&self) -> &ProblemDetails {
+impl Deref for RawDiagnostic {
+    type Target = RawDiagnosticDetails;
+    fn deref(&self) -> &RawDiagnosticDetails {
         &self.0
     }
 }
 
-impl DerefMut for Problem {
-    fn deref_mut(&mut self) -> &mut ProblemDetails {
+impl DerefMut for RawDiagnostic {
+    fn deref_mut(&mut self) -> &mut RawDiagnosticDetails {
         &mut self.0
     }
 }
 
-pub type ParseResult<T> = Result<T, Problem>;
+pub type ParseResult<T> = Result<T, RawDiagnostic>;
 
-impl Problem {
+impl RawDiagnostic {
     pub fn new(span: Span, summary: impl Into<Cow<'static, str>>, detail: impl Into<String>) -> Self {
-        Self(Box::new(ProblemDetails { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
+        Self(Box::new(RawDiagnosticDetails { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
     }
 
     /// Adds a hint.

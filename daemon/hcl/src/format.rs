@@ -9,9 +9,9 @@ mod tests;
 
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use crate::diagnostic::{Diagnostic, Problem};
+use crate::diagnostic::{Diagnostic, RawDiagnostic};
 use crate::hcl1::{self, Grammar};
-use crate::native;
+use crate::hcl2;
 use crate::source::{File, Span};
 use crate::tree::Item;
 use lexer::{Kind, Syntax, Token};
@@ -23,7 +23,7 @@ const MAX_ALIGNMENT: usize = 512;
 /// Formats a job file or a data file. `name` is the file's name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     let text = nomadd_text::normalize(text);
-    let to_diagnostic = |problem| Box::new(Diagnostic::from_problem(&File::new(name, &text), problem));
+    let to_diagnostic = |diagnostic| Box::new(Diagnostic::from_problem(&File::new(name, &text), diagnostic));
     let syntax = detect_syntax(&text).map_err(to_diagnostic)?;
     let tokens = lexer::tokenize(&text, syntax);
     let formatted = layout(&tokens, syntax);
@@ -32,23 +32,23 @@ pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     if let Some(changed) = tokens.iter().find(|token| reformatted.next().is_none_or(|new| new.text != token.text)) {
         let span = Span::new(changed.offset, changed.offset + changed.text.len());
         let detail = "The canonical spacing would change what this means. Put parentheses around it.";
-        return Err(to_diagnostic(Problem::new(span, "Cannot be formatted", detail)));
+        return Err(to_diagnostic(RawDiagnostic::new(span, "Cannot be formatted", detail)));
     }
     Ok(formatted)
 }
 
 /// Detects the syntax in which the file will be parsed. On failure, returns the HCL2 error.
-fn detect_syntax(text: &str) -> Result<Syntax, Problem> {
-    match native::parse_body(text) {
+fn detect_syntax(text: &str) -> Result<Syntax, RawDiagnostic> {
+    match hcl2::parse_body(text) {
         Ok(body) => {
             let is_job = body.items.iter().any(|item| matches!(item, Item::Block(block) if block.kind == "job"));
             Ok(if is_job { Syntax::Job } else { Syntax::Data })
         }
-        Err(problem) => {
+        Err(diagnostic) => {
             let body = hcl1::parse(text, Grammar::Data).or_else(|_| hcl1::parse_body(text));
             let is_hcl1 =
                 body.is_ok_and(|body| hcl1::has_no_hcl2_features(&body)) && !text.trim_start().starts_with('{');
-            if is_hcl1 { Ok(Syntax::Hcl1) } else { Err(problem) }
+            if is_hcl1 { Ok(Syntax::Hcl1) } else { Err(diagnostic) }
         }
     }
 }

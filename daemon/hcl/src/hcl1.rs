@@ -8,7 +8,7 @@ mod text;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::number::Number;
 use crate::source::Span;
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
@@ -35,10 +35,10 @@ pub fn parse_body(source: &str) -> ParseResult<Body> {
 }
 
 pub(crate) fn parse(source: &str, grammar: Grammar) -> ParseResult<Body> {
-    Parser { source, grammar, pos: 0 }.items(0, None).map_err(|problem| {
-        match nomadd_text::lookalike_hint(source, problem.span.start as usize) {
-            Some(hint) => problem.with_hint(hint),
-            None => problem,
+    Parser { source, grammar, pos: 0 }.items(0, None).map_err(|diagnostic| {
+        match nomadd_text::lookalike_hint(source, diagnostic.span.start as usize) {
+            Some(hint) => diagnostic.with_hint(hint),
+            None => diagnostic,
         }
     })
 }
@@ -98,7 +98,7 @@ impl<'a> Parser<'a> {
 
     fn problem<T>(&self, offset: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
         let length = self.source.get(offset..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
-        Err(Problem::new(Span::new(offset, offset + length), summary, detail.to_string()))
+        Err(RawDiagnostic::new(Span::new(offset, offset + length), summary, detail.to_string()))
     }
 
     fn invalid<T>(&self, offset: usize, detail: impl Display) -> ParseResult<T> {
@@ -205,10 +205,10 @@ impl<'a> Parser<'a> {
             };
             labels.push(label);
         }
-        let brace = Span::new(self.pos, self.pos + 1);
+        let brace_span = Span::new(self.pos, self.pos + 1);
         self.pos += 1;
-        let body = self.items(depth + 1, Some(brace.start as usize))?;
-        Ok(Item::Block(Block { kind: name.text, kind_span: name.span, labels, brace, body }))
+        let body = self.items(depth + 1, Some(brace_span.start as usize))?;
+        Ok(Item::Block(Block { kind: name.text, kind_span: name.span, labels, brace_span, body }))
     }
 
     /// Reads a word or a quoted string; `None` where there is neither.
@@ -310,7 +310,7 @@ fn body_to_object(body: Body) -> Kind {
     let items = body.items.into_iter().map(|item| match item {
         Item::Attribute(attribute) => (attribute.name, attribute.name_span, attribute.value),
         Item::Block(block) => {
-            let value = Expression { span: block.brace, kind: body_to_object(block.body) };
+            let value = Expression { span: block.brace_span, kind: body_to_object(block.body) };
             (block.kind, block.kind_span, value)
         }
     });

@@ -2,7 +2,7 @@
 //!
 //! The crate does no I/O. Nesting is bounded, and no input panics.
 //!
-//! [`native`] parses HCL2 with hcl-rs, and [`hcl1`] is the fallback for the older syntax; both produce a [`tree`].
+//! [`hcl2`] parses HCL2 with hcl-rs, and [`hcl1`] is the fallback for the older syntax; both produce a [`tree`].
 //! `nomadd_jobspec` evaluates that tree for job files, and all other files use [`data`]. [`format()`] applies the
 //! canonical layout to either syntax.
 
@@ -10,7 +10,7 @@ pub mod data;
 pub mod diagnostic;
 mod format;
 pub mod hcl1;
-pub mod native;
+pub mod hcl2;
 pub mod number;
 mod scan;
 pub mod source;

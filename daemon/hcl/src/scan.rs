@@ -3,7 +3,7 @@
 //! The parser reports an unclosed bracket or quote where it gave up, but users need the position where it was opened.
 //! The scan also bounds nesting, which protects the recursive code after it.
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::source::Span;
 
 pub(crate) const UNCLOSED_BLOCK: &str = "Unclosed configuration block";
@@ -92,7 +92,7 @@ impl Scanner<'_> {
     fn push(&mut self, delimiter: Delimiter, length: usize) -> ParseResult<()> {
         if self.open.len() >= MAX_DEPTH {
             let detail = format!("Brackets, templates and strings are nested more than {MAX_DEPTH} deep here.");
-            return Err(Problem::new(Span::new(self.pos, self.pos + length), "Nesting too deep", detail));
+            return Err(RawDiagnostic::new(Span::new(self.pos, self.pos + length), "Nesting too deep", detail));
         }
         self.open.push((delimiter, self.pos));
         self.pos += length;
@@ -108,7 +108,7 @@ impl Scanner<'_> {
                 Some(length) => self.pos += length + 4,
                 None => {
                     let span = Span::new(self.pos, self.pos + 2);
-                    return Err(Problem::new(
+                    return Err(RawDiagnostic::new(
                         span,
                         "Unterminated comment",
                         "This comment is not closed by */ before the end of the file.",
@@ -147,7 +147,7 @@ impl Scanner<'_> {
         if let Some((Delimiter::Object { remaining }, offset)) = self.open.last_mut() {
             if *remaining == 0 {
                 let detail = format!("An object literal may have at most {MAX_OBJECT_ITEMS} lines or items.");
-                return Err(Problem::new(Span::new(*offset, *offset + 1), "Object too large", detail));
+                return Err(RawDiagnostic::new(Span::new(*offset, *offset + 1), "Object too large", detail));
             }
             *remaining -= 1;
         }
@@ -185,7 +185,7 @@ impl Scanner<'_> {
             | (Some((Delimiter::Bracket, _)), b']') => {}
             (None, _) => {
                 let detail = format!("This {closer} has no matching opening bracket.");
-                return Err(Problem::new(span, "Unexpected closing bracket", detail));
+                return Err(RawDiagnostic::new(span, "Unexpected closing bracket", detail));
             }
             (Some((delimiter, offset)), _) => {
                 let (opener, expected) = match delimiter {
@@ -196,7 +196,7 @@ impl Scanner<'_> {
                 };
                 let line = self.line_of(*offset);
                 let detail = format!("The {opener} of line {line} must be closed by {expected} before this {closer}.");
-                return Err(Problem::new(span, "Unexpected closing bracket", detail));
+                return Err(RawDiagnostic::new(span, "Unexpected closing bracket", detail));
             }
         }
         self.open.pop();
@@ -229,7 +229,7 @@ impl Scanner<'_> {
                 let opened_at = self.open.last().map_or(0, |(_, offset)| *offset);
                 let span = Span::new(opened_at, self.pos);
                 let detail = "A quoted string cannot span lines. Write \\n for a line break, or use a heredoc (<<EOT).";
-                return Err(Problem::new(span, "Invalid multi-line string", detail));
+                return Err(RawDiagnostic::new(span, "Invalid multi-line string", detail));
             }
             _ => self.pos += 1,
         }
@@ -292,7 +292,7 @@ impl Scanner<'_> {
                     .filter(|(open_depth, open_keyword, _)| *open_depth == depth && *open_keyword == opener);
                 if last.is_none() {
                     let detail = format!("This %{{ {keyword} }} has no matching %{{ {opener} }}.");
-                    return Err(Problem::new(
+                    return Err(RawDiagnostic::new(
                         Span::new(self.pos, self.pos + 2),
                         "Unexpected template directive",
                         detail,
@@ -308,7 +308,7 @@ impl Scanner<'_> {
         self.directives.push((self.open.len(), keyword, self.pos));
         if self.directives.len() > MAX_DEPTH {
             let detail = format!("Template directives are nested more than {MAX_DEPTH} deep here.");
-            return Err(Problem::new(Span::new(self.pos, self.pos + 2), "Nesting too deep", detail));
+            return Err(RawDiagnostic::new(Span::new(self.pos, self.pos + 2), "Nesting too deep", detail));
         }
         self.push(Delimiter::Template, 2)
     }
@@ -319,7 +319,7 @@ impl Scanner<'_> {
             && *depth == self.open.len()
         {
             let detail = format!("This %{{ {keyword} }} has no %{{ end{keyword} }} before the end of its string.");
-            return Err(Problem::new(Span::new(*offset, offset + 2), "Unclosed template directive", detail));
+            return Err(RawDiagnostic::new(Span::new(*offset, offset + 2), "Unclosed template directive", detail));
         }
         self.open.pop();
         Ok(())
@@ -336,7 +336,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn unclosed(&self, delimiter: Delimiter, offset: usize) -> Problem {
+    fn unclosed(&self, delimiter: Delimiter, offset: usize) -> RawDiagnostic {
         let end = self.text.len();
         let line = self.line_of(offset);
         match delimiter {
@@ -344,34 +344,34 @@ impl Scanner<'_> {
                 let detail = format!(
                     "No closing marker was found for the string: the quote that opens in line {line} is never closed."
                 );
-                Problem::new(Span::new(end, end), "Unterminated template string", detail)
+                RawDiagnostic::new(Span::new(end, end), "Unterminated template string", detail)
             }
             Delimiter::Heredoc { tag: (start, tag_end) } => {
                 let tag = self.source.get(start..tag_end).unwrap_or_default();
                 let detail = format!("This heredoc is not terminated: it needs a line that contains only {tag}.");
-                Problem::new(Span::new(offset, tag_end), "Unterminated template string", detail)
+                RawDiagnostic::new(Span::new(offset, tag_end), "Unterminated template string", detail)
             }
             Delimiter::Template => {
                 let detail = "There is no closing brace for this template sequence before the end of the file.";
-                Problem::new(Span::new(offset, offset + 2), "Unclosed template interpolation sequence", detail)
+                RawDiagnostic::new(Span::new(offset, offset + 2), "Unclosed template interpolation sequence", detail)
             }
-            Delimiter::Parenthesis => Problem::new(
+            Delimiter::Parenthesis => RawDiagnostic::new(
                 Span::new(offset, offset + 1),
                 "Unclosed parenthesis",
                 "There is no closing parenthesis for this before the end of the file.",
             ),
-            Delimiter::Bracket => Problem::new(
+            Delimiter::Bracket => RawDiagnostic::new(
                 Span::new(offset, offset + 1),
                 "Unclosed bracket",
                 "There is no closing bracket for this list before the end of the file.",
             ),
             Delimiter::Object { .. } => {
                 let detail = "There is no closing brace for this object before the end of the file.";
-                Problem::new(Span::new(offset, offset + 1), "Unclosed object", detail)
+                RawDiagnostic::new(Span::new(offset, offset + 1), "Unclosed object", detail)
             }
             Delimiter::Brace { .. } => {
                 let detail = "There is no closing brace for this block before the end of the file.";
-                let problem = Problem::new(Span::new(offset, offset + 1), UNCLOSED_BLOCK, detail);
+                let diagnostic = RawDiagnostic::new(Span::new(offset, offset + 1), UNCLOSED_BLOCK, detail);
                 match self.misindented_block {
                     Some((first_word, closer)) => {
                         let head = self
@@ -381,14 +381,14 @@ impl Scanner<'_> {
                             .unwrap_or_default()
                             .trim_end();
                         let head: String = head.trim_end_matches('{').trim_end().chars().take(60).collect();
-                        problem.with_hint(format!(
+                        diagnostic.with_hint(format!(
                             "the missing brace is probably that of `{head}` in line {}: the brace in line {} is \
                              indented for an outer block",
                             self.line_of(first_word),
                             self.line_of(closer)
                         ))
                     }
-                    None => problem,
+                    None => diagnostic,
                 }
             }
         }

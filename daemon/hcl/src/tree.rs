@@ -34,13 +34,13 @@ pub struct Block {
     pub kind_span: Span,
     pub labels: Vec<Label>,
     /// The opening brace.
-    pub brace: Span,
+    pub brace_span: Span,
     pub body: Body,
 }
 
 impl Block {
     /// Type and labels.
-    pub fn head(&self) -> Span {
+    pub fn header_span(&self) -> Span {
         self.labels.last().map_or(self.kind_span, |label| self.kind_span.to(label.span))
     }
 }
@@ -112,10 +112,10 @@ pub enum StepKind {
 pub struct Call {
     pub name: String,
     /// The name and the opening parenthesis.
-    pub head: Span,
+    pub name_span: Span,
     pub arguments: Vec<Expression>,
     /// `f(list...)`
-    pub expand: bool,
+    pub expands_last_argument: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,7 +151,7 @@ pub struct For {
     pub value: Expression,
     pub condition: Option<Expression>,
     /// `=> value...`
-    pub group: bool,
+    pub is_grouping: bool,
 }
 
 /// A part of a template.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use nomadd_client::Client;
-use nomadd_model::{AgentMember, AgentSelf, Text};
+use nomadd_model::{AgentMember, AgentSelf, SharedStr};
 use nomadd_runtime::Runtime;
 use nomadd_runtime::log::Log;
 use nomadd_server::{Caller, Server};
@@ -81,7 +81,7 @@ pub struct Gauge {
 }
 
 /// Label names and values, shared by the gauges of one object.
-pub type Labels = Arc<Vec<(&'static str, Text)>>;
+pub type Labels = Arc<Vec<(&'static str, SharedStr)>>;
 
 /// The state that handlers can access. Clones share it.
 #[derive(Clone)]
@@ -90,7 +90,7 @@ pub struct App {
     pub server: Option<Server>,
     /// The client, if this agent runs one.
     pub client: Option<Client>,
-    /// The clock, random seeds and task spawner.
+    /// The clock, random source and task spawner.
     pub runtime: Runtime,
     /// The process's log, for `monitor`.
     pub log: Log,

@@ -11,7 +11,7 @@ use axum::http::HeaderMap;
 pub(crate) use decide::{Subject, decide, denied};
 pub(crate) use job::authorize_job;
 use nomadd_acl::{Acl, Capability};
-use nomadd_model::{Grant, Redacted, Text};
+use nomadd_model::{Grant, Redacted, SharedStr};
 pub use resolve::Authorizer;
 pub(crate) use resolve::resolve;
 pub(crate) use stream::PermissionGuard;
@@ -59,13 +59,13 @@ impl Authorization {
 /// The namespaces that a list covers: the requested one, or with `*` all that the caller may read.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    requested: Text,
+    requested: SharedStr,
     rule: Access,
     caller: Authorization,
 }
 
 impl Scope {
-    pub(crate) fn new(requested: Text, rule: Access, caller: &Authorization) -> Self {
+    pub(crate) fn new(requested: SharedStr, rule: Access, caller: &Authorization) -> Self {
         Self { requested, rule, caller: caller.clone() }
     }
 
@@ -159,8 +159,11 @@ fn caller_node_runs_job(app: &App, caller: &Authorization, alloc_id: &str) -> bo
 /// The namespace and job of an object. A deleted object is not found, even if others still refer to it.
 fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, ApiError> {
     let state = app.server.as_ref().map(nomadd_server::Server::state);
-    let subject =
-        |namespace: &Text, job: &Text| Subject { namespace: namespace.clone(), job: job.clone(), name: id.into() };
+    let subject = |namespace: &SharedStr, job: &SharedStr| Subject {
+        namespace: namespace.clone(),
+        job: job.clone(),
+        name: id.into(),
+    };
     let (found, kind) = match object {
         Object::Allocation => {
             let id = id.parse().unwrap_or_default();

@@ -102,7 +102,7 @@ pub async fn scan_query<T: Send + 'static>(
 /// The time at which a blocking query responds even without a change.
 fn deadline(app: &App, req: &ApiRequest, wait: Duration) -> Instant {
     // The jitter keeps ten thousand watchers from returning at the same moment.
-    req.replayed_deadline().unwrap_or_else(|| Instant::now() + wait + app.runtime.seeds.jitter(wait / 16))
+    req.replayed_deadline().unwrap_or_else(|| Instant::now() + wait + app.runtime.random.jitter(wait / 16))
 }
 
 /// Waits until one of the tables is newer than the caller's index. Returns the highest index of the tables, and the

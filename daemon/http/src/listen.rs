@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use nix::sys::socket::{setsockopt, sockopt};
-use nomadd_rpc::Trust;
+use nomadd_rpc::TrustStore;
 use nomadd_runtime::TaskKind;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -104,7 +104,7 @@ impl Listener {
 
 /// Returns the TLS configuration and a handle that signals when connections must close. It is called per connection, so
 /// reloaded certificates apply at once.
-pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<Trust>) + Send + Sync>;
+pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<TrustStore>) + Send + Sync>;
 
 /// Serves the API until the runtime is shut down.
 pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvider>) {
@@ -186,7 +186,7 @@ async fn serve_tls(
     match tokio::time::timeout(handshake_timeout, handshake).await {
         Ok(Ok(stream)) => tokio::select! {
             () = serve_connection(stream, listener_state) => {}
-            () = trust.revoked() => {}
+            () = trust.ca_removed() => {}
         },
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
         Err(_) => tracing::debug!("a TLS handshake timed out"),

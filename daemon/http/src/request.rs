@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use nomadd_filter::parse_bool;
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -114,10 +114,10 @@ impl ApiRequest {
     }
 
     /// The namespace that the request names, or `default`.
-    pub fn namespace(&self) -> Text {
+    pub fn namespace(&self) -> SharedStr {
         match self.text("namespace") {
-            "" => Text::from("default"),
-            namespace => Text::from(namespace),
+            "" => SharedStr::from("default"),
+            namespace => SharedStr::from(namespace),
         }
     }
     /// The namespaces that a list covers.
@@ -125,11 +125,11 @@ impl ApiRequest {
         Scope::new(self.namespace(), self.rule, &self.authorization)
     }
     /// The namespace of a write: the parameter, else the body's, else `default`.
-    pub fn namespace_for(&self, body_namespace: Option<&str>) -> Text {
+    pub fn namespace_for(&self, body_namespace: Option<&str>) -> SharedStr {
         match (self.parameter("namespace"), body_namespace) {
-            (Some(from_query), _) if !from_query.is_empty() => Text::from(from_query),
-            (_, Some(from_body)) if !from_body.is_empty() => Text::from(from_body),
-            _ => Text::from("default"),
+            (Some(from_query), _) if !from_query.is_empty() => SharedStr::from(from_query),
+            (_, Some(from_body)) if !from_body.is_empty() => SharedStr::from(from_body),
+            _ => SharedStr::from("default"),
         }
     }
     /// The index that a blocking query waits to exceed; 0 does not block.

@@ -30,9 +30,9 @@ pub mod unavailable;
 pub mod variables;
 pub mod volumes;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 /// Parses the paging token `NAMESPACE.ID`.
-fn parse_namespaced_token(token: &str) -> Option<(Text, Text)> {
+fn parse_namespaced_token(token: &str) -> Option<(SharedStr, SharedStr)> {
     token.split_once('.').map(|(namespace, id)| (namespace.into(), id.into()))
 }

@@ -12,7 +12,7 @@ use dynamic::DynamicBlock;
 use nomadd_text::nearest;
 use serde_json::Value as Json;
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::{ALREADY_REPORTED, Evaluator, Scope};
 use crate::node::{Field, Node};
 use crate::rules;
@@ -36,7 +36,7 @@ pub(crate) struct Decoder<'d, 'a> {
     pub evaluator: &'d Evaluator<'a>,
     pub file: &'d File<'d>,
     pub dialect: Dialect,
-    pub problems: Vec<Problem>,
+    pub diagnostics: Vec<RawDiagnostic>,
     pub warnings: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Decoder<'d, 'a> {
 pub(crate) struct BlockInstance<'t> {
     pub kind: &'t str,
     pub kind_span: Span,
-    pub head: Span,
+    pub header_span: Span,
     pub brace: Span,
     pub labels: Vec<Label>,
     pub body: &'t Body,
@@ -55,8 +55,8 @@ impl<'t> BlockInstance<'t> {
         Self {
             kind: &block.kind,
             kind_span: block.kind_span,
-            head: block.head(),
-            brace: block.brace,
+            header_span: block.header_span(),
+            brace: block.brace_span,
             labels: block.labels.clone(),
             body: &block.body,
         }
@@ -67,30 +67,30 @@ impl<'t> BlockInstance<'t> {
 type SeenItems = BTreeMap<(&'static str, Option<String>), Span>;
 
 impl Decoder<'_, '_> {
-    pub fn report(&mut self, problem: Problem) {
-        if problem.summary != ALREADY_REPORTED && !self.is_at_error_limit() {
-            self.problems.push(problem);
+    pub fn report(&mut self, diagnostic: RawDiagnostic) {
+        if diagnostic.summary != ALREADY_REPORTED && !self.is_at_error_limit() {
+            self.diagnostics.push(diagnostic);
         }
     }
 
     fn is_at_error_limit(&self) -> bool {
-        self.problems.len() >= MAX_PROBLEMS
+        self.diagnostics.len() >= MAX_PROBLEMS
     }
 
     /// Decodes the contents of a block that has a schema.
     pub fn decode_block(&mut self, schema: &'static Schema, block: &BlockInstance<'_>, scope: &Scope<'_>) -> Node {
-        let mut node = Node::new(block.head);
+        let mut node = Node::new(block.header_span);
         self.decode_labels(schema, block, &mut node);
-        if let Err(problem) = self.evaluator.charge(block.head, 512) {
-            self.report(problem);
+        if let Err(diagnostic) = self.evaluator.charge_budget(block.header_span, 512) {
+            self.report(diagnostic);
             return node;
         }
         let mut seen = SeenItems::new();
         self.decode_items(schema, block.body, scope, &mut node, &mut seen);
         for argument in schema.arguments.iter().filter(|argument| argument.required) {
-            if !seen.contains_key(&(argument.hcl, None)) {
-                let detail = format!("The argument {:?} is required, but no definition was found.", argument.hcl);
-                self.report(Problem::new(block.head, "Missing required argument", detail));
+            if !seen.contains_key(&(argument.hcl_name, None)) {
+                let detail = format!("The argument {:?} is required, but no definition was found.", argument.hcl_name);
+                self.report(RawDiagnostic::new(block.header_span, "Missing required argument", detail));
             }
         }
         node
@@ -106,11 +106,11 @@ impl Decoder<'_, '_> {
                 0 => format!("No labels are expected for {kind} blocks."),
                 _ => format!("Only {expected} labels ({names}) are expected for {kind} blocks."),
             };
-            self.report(Problem::new(extra.span, format!("Extraneous label for {kind}"), detail));
+            self.report(RawDiagnostic::new(extra.span, format!("Extraneous label for {kind}"), detail));
         } else if block.labels.len() < expected {
             let kind = block.kind;
             let detail = format!("All {kind} blocks must have {expected} labels ({names}).");
-            self.report(Problem::new(block.brace, format!("Missing name for {kind}"), detail));
+            self.report(RawDiagnostic::new(block.brace, format!("Missing name for {kind}"), detail));
         }
         for (api_name, label) in schema.labels.iter().zip(&block.labels) {
             node.set(api_name, Json::String(label.text.clone()));
@@ -132,8 +132,8 @@ impl Decoder<'_, '_> {
             match item {
                 Item::Attribute(attribute) => self.decode_attribute(schema, attribute, scope, node, seen),
                 Item::Block(block) if block.kind == "dynamic" => {
-                    if let Err(problem) = self.expand_dynamic(schema, block, scope, node, seen) {
-                        self.report(problem);
+                    if let Err(diagnostic) = self.expand_dynamic(schema, block, scope, node, seen) {
+                        self.report(diagnostic);
                     }
                 }
                 Item::Block(block) => {
@@ -162,32 +162,32 @@ impl Decoder<'_, '_> {
             }
             return self.report_unknown_argument(schema, attribute);
         };
-        if let Some(previous) = seen.get(&(argument.hcl, None)) {
-            if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl).is_none() {
+        if let Some(previous) = seen.get(&(argument.hcl_name, None)) {
+            if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl_name).is_none() {
                 // In HCL1 the last definition wins.
             } else {
-                let problem = self.duplicate_argument(argument.hcl, attribute.name_span, *previous);
-                return self.report(problem);
+                let diagnostic = self.duplicate_argument(argument.hcl_name, attribute.name_span, *previous);
+                return self.report(diagnostic);
             }
         }
-        seen.insert((argument.hcl, None), attribute.span);
+        seen.insert((argument.hcl_name, None), attribute.span);
         let converted = self
             .evaluator
             .evaluate(&attribute.value, scope)
             .and_then(|value| self.convert(argument, &value, &attribute.value));
         match converted {
             Ok(Json::Null) => {}
-            Ok(json) => node.set(argument.api, json),
-            Err(problem) => self.report(problem),
+            Ok(json) => node.set(argument.api_name, json),
+            Err(diagnostic) => self.report(diagnostic),
         }
     }
 
-    fn duplicate_argument(&self, name: &str, span: Span, previous: Span) -> Problem {
+    fn duplicate_argument(&self, name: &str, span: Span, previous: Span) -> RawDiagnostic {
         let detail = format!(
             "{name} may not be defined more than once. Another definition is defined at {}.",
             self.file.format_span(previous)
         );
-        Problem::new(span, format!("Duplicate {name} block"), detail)
+        RawDiagnostic::new(span, format!("Duplicate {name} block"), detail)
     }
 
     fn report_unknown_argument(&mut self, schema: &Schema, attribute: &Attribute) {
@@ -195,12 +195,12 @@ impl Decoder<'_, '_> {
         let mut detail = format!("An argument named {name:?} is not expected here.");
         if schema.block(name).is_some() {
             detail.push_str(&format!(" Did you mean to define a block of type {name:?}?"));
-        } else if let Some(suggestion) = nearest(name, schema.arguments.iter().map(|argument| argument.hcl)) {
+        } else if let Some(suggestion) = nearest(name, schema.arguments.iter().map(|argument| argument.hcl_name)) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
-        } else if let Some(suggestion) = nearest(name, schema.blocks.iter().map(|block| block.hcl)) {
+        } else if let Some(suggestion) = nearest(name, schema.blocks.iter().map(|block| block.hcl_name)) {
             detail.push_str(&format!(" Did you mean to define a block of type {suggestion:?}?"));
         }
-        self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
+        self.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
     }
 
     pub fn report_unknown_block(&mut self, schema: &Schema, kind: &str, span: Span) {
@@ -209,10 +209,10 @@ impl Decoder<'_, '_> {
             detail.push_str(&format!(
                 " Did you mean to define argument {kind:?}? If so, use the equals sign to assign it a value."
             ));
-        } else if let Some(suggestion) = nearest(kind, schema.blocks.iter().map(|block| block.hcl)) {
+        } else if let Some(suggestion) = nearest(kind, schema.blocks.iter().map(|block| block.hcl_name)) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
-        self.report(Problem::new(span, "Unsupported block type", detail));
+        self.report(RawDiagnostic::new(span, "Unsupported block type", detail));
     }
 
     /// Decodes a nested block.
@@ -231,7 +231,7 @@ impl Decoder<'_, '_> {
             return match argument {
                 Some(argument) => {
                     let map = self.decode_text_map(block.body, scope);
-                    node.set(argument.api, Json::Object(map));
+                    node.set(argument.api_name, Json::Object(map));
                 }
                 None => self.report_unknown_block(schema, block.kind, block.kind_span),
             };
@@ -240,17 +240,17 @@ impl Decoder<'_, '_> {
         if nested.cardinality != Cardinality::Many {
             let label =
                 block.labels.first().filter(|_| nested.cardinality != Cardinality::One).map(|label| label.text.clone());
-            if let Some(previous) = seen.get(&(nested.hcl, label.clone())) {
-                let problem = self.duplicate_block(nested, block, *previous);
-                return self.report(problem);
+            if let Some(previous) = seen.get(&(nested.hcl_name, label.clone())) {
+                let diagnostic = self.duplicate_block(nested, block, *previous);
+                return self.report(diagnostic);
             }
-            seen.insert((nested.hcl, label), block.head);
+            seen.insert((nested.hcl_name, label), block.header_span);
         }
         let field = match nested.content {
             Content::Schema(schema) => {
                 let mut child = self.decode_block(schema, block, scope);
-                if let Err(problem) = rules::apply_block_rules(nested, block, &mut child) {
-                    self.report(problem);
+                if let Err(diagnostic) = rules::apply_block_rules(nested, block, &mut child) {
+                    self.report(diagnostic);
                 }
                 match nested.cardinality {
                     Cardinality::One => Field::Block(child),
@@ -268,25 +268,25 @@ impl Decoder<'_, '_> {
         if !matches!(nested.content, Content::Schema(_))
             && let Some(extra) = block.labels.first()
         {
-            let detail = format!("No labels are expected for {} blocks.", nested.hcl);
-            self.report(Problem::new(extra.span, format!("Extraneous label for {}", nested.hcl), detail));
+            let detail = format!("No labels are expected for {} blocks.", nested.hcl_name);
+            self.report(RawDiagnostic::new(extra.span, format!("Extraneous label for {}", nested.hcl_name), detail));
         }
-        node.append(nested.api, field);
+        node.append(nested.api_name, field);
     }
 
-    fn duplicate_block(&self, nested: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> Problem {
+    fn duplicate_block(&self, nested: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> RawDiagnostic {
         let location = self.file.format_span(previous);
-        let name = nested.hcl;
+        let name = nested.hcl_name;
         if let (Cardinality::OnePerLabel | Cardinality::Keyed, Some(label)) = (nested.cardinality, block.labels.first())
         {
             let detail = format!("Only one {name} {} block is allowed. Another was defined at {location}.", label.text);
-            return Problem::new(block.head, format!("Duplicate {name} {:?} block", label.text), detail);
+            return RawDiagnostic::new(block.header_span, format!("Duplicate {name} {:?} block", label.text), detail);
         }
         if !matches!(nested.content, Content::Schema(_)) {
-            return self.duplicate_argument(name, block.head, previous);
+            return self.duplicate_argument(name, block.header_span, previous);
         }
         let detail = format!("Only one {name} block is allowed. Another was defined at {location}.");
-        Problem::new(block.head, format!("Duplicate {name} block"), detail)
+        RawDiagnostic::new(block.header_span, format!("Duplicate {name} block"), detail)
     }
 
     /// Expands a dynamic block.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use nomadd_model::value::Time;
 
 use crate::Files;
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::functions;
 use crate::source::Span;
 use crate::tree::{Access, Expression, Kind};
@@ -88,7 +88,7 @@ pub(crate) struct FunctionContext<'a> {
 
 impl FunctionContext<'_> {
     /// Charges work to the budget, and fails if that is exhausted.
-    pub fn charge(&self, bytes: u64) -> Result<(), String> {
+    pub fn charge_budget(&self, bytes: u64) -> Result<(), String> {
         let used_bytes = self.used_bytes.get().saturating_add(bytes);
         self.used_bytes.set(used_bytes);
         if used_bytes <= MAX_ALLOCATED_BYTES {
@@ -113,7 +113,7 @@ pub(crate) struct Evaluator<'a> {
     pub variables: RefCell<Option<Value>>,
     pub locals: RefCell<Option<BTreeMap<String, Local<'a>>>>,
     /// Problems inside of locals, reported once.
-    pub local_problems: RefCell<Vec<Problem>>,
+    pub local_problems: RefCell<Vec<RawDiagnostic>>,
     depth: Cell<u32>,
 }
 
@@ -132,32 +132,32 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    pub fn charge(&self, span: Span, bytes: u64) -> ParseResult<()> {
+    pub fn charge_budget(&self, span: Span, bytes: u64) -> ParseResult<()> {
         self.context
-            .charge(bytes)
-            .map_err(|detail| Problem::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
+            .charge_budget(bytes)
+            .map_err(|detail| RawDiagnostic::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
     }
 
     /// Charges a value to the budget, and rejects it if it is too large or too deep.
     fn check_limits(&self, span: Span, value: Value) -> ParseResult<Value> {
         if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
             let detail = format!("A value may take {} MiB and be nested {MAX_DEPTH} deep.", SIZE_LIMIT >> 20);
-            return Err(Problem::new(span, "Value too large", detail));
+            return Err(RawDiagnostic::new(span, "Value too large", detail));
         }
-        self.charge(span, value.size())?;
+        self.charge_budget(span, value.size())?;
         Ok(value)
     }
 
     pub fn evaluate(&self, expression: &Expression, scope: &Scope<'_>) -> ParseResult<Value> {
         let depth = self.depth.get();
         if depth >= MAX_RECURSION {
-            return Err(Problem::new(
+            return Err(RawDiagnostic::new(
                 expression.span,
                 "Nesting too deep",
                 "Expressions that refer to each other are nested too deep here.",
             ));
         }
-        self.charge(expression.span, 8)?;
+        self.charge_budget(expression.span, 8)?;
         self.depth.set(depth + 1);
         let result = self.evaluate_kind(expression, scope);
         self.depth.set(depth);
@@ -170,11 +170,11 @@ impl<'a> Evaluator<'a> {
             Kind::Null => Ok(Value::Null),
             Kind::Bool(bool) => Ok(Value::Bool(*bool)),
             Kind::Number(number) => {
-                self.charge(span, 48)?;
+                self.charge_budget(span, 48)?;
                 Ok(Value::Number(number.clone()))
             }
             Kind::Text(text) => {
-                self.charge(span, 24)?;
+                self.charge_budget(span, 24)?;
                 Ok(Value::Text(Arc::clone(text)))
             }
             Kind::Template(parts) => {
@@ -216,9 +216,9 @@ impl<'a> Evaluator<'a> {
 
     fn evaluate_key(&self, key: &Expression, scope: &Scope<'_>) -> ParseResult<Arc<str>> {
         match self.evaluate(key, scope)? {
-            Value::Null => Err(Problem::new(key.span, "Null value as key", "A key cannot be null.")),
+            Value::Null => Err(RawDiagnostic::new(key.span, "Null value as key", "A key cannot be null.")),
             value => value.to_text().ok_or_else(|| {
-                Problem::new(
+                RawDiagnostic::new(
                     key.span,
                     "Incorrect key type",
                     format!("A key is a string, but this is a {}.", value.type_name()),

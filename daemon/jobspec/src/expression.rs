@@ -9,7 +9,7 @@ use crate::diagnostic::{Diagnostic, Errors};
 use crate::evaluate::{Evaluator, Scope, UnknownNamePolicy};
 use crate::source::File;
 use crate::variables::read_variable_file;
-use crate::{Source, native};
+use crate::{Source, hcl2};
 
 /// Evaluates one expression such as `["a", 1 + 1]`. Variables and file functions are unavailable.
 pub fn parse_value(source: Source<'_>) -> Result<Json, Errors> {
@@ -17,10 +17,10 @@ pub fn parse_value(source: Source<'_>) -> Result<Json, Errors> {
     let evaluator = Evaluator::new(None, Time(0), 0);
     evaluator.unknown_names.set(UnknownNamePolicy::Error);
     let value =
-        native::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
+        hcl2::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
     value
         .map(|value| value.to_json())
-        .map_err(|problem| Diagnostic::from_problem(&File::new(source.name, text), problem).into())
+        .map_err(|diagnostic| Diagnostic::from_problem(&File::new(source.name, text), diagnostic).into())
 }
 
 /// Reads a file of lines `name = value`, in HCL or JSON.
@@ -28,8 +28,8 @@ pub fn parse_variable_file(source: Source<'_>) -> Result<BTreeMap<String, Json>,
     let text = &*nomadd_text::normalize(source.text);
     let values = read_variable_file(text, &Evaluator::new(None, Time(0), 0));
     let file = File::new(source.name, text);
-    let values = values.map_err(|problems| {
-        Errors(problems.into_iter().map(|problem| Diagnostic::from_problem(&file, problem)).collect())
+    let values = values.map_err(|diagnostics| {
+        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_problem(&file, diagnostic)).collect())
     })?;
     Ok(values.into_iter().map(|(name, _, value)| (name, value.to_json())).collect())
 }

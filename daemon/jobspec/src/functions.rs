@@ -21,7 +21,7 @@ pub(crate) use encoding::to_json_string;
 
 use nomadd_text::nearest;
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::{Evaluator, FunctionContext, Scope};
 use crate::number::Number;
 use crate::source::Span;
@@ -143,8 +143,8 @@ impl Arguments<'_> {
     }
 
     /// Charges work that the size of the result does not reflect.
-    pub fn charge(&self, bytes: u64) -> Result<(), FunctionError> {
-        self.context.charge(bytes).map_err(FunctionError::Call)
+    pub fn charge_budget(&self, bytes: u64) -> Result<(), FunctionError> {
+        self.context.charge_budget(bytes).map_err(FunctionError::Call)
     }
 }
 
@@ -161,39 +161,39 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
         if let Some(suggestion) = nearest(&call.name, names()) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
-        return Err(Problem::new(call.head, "Call to unknown function", detail));
+        return Err(RawDiagnostic::new(call.name_span, "Call to unknown function", detail));
     };
     let mut values =
         call.arguments.iter().map(|argument| evaluator.evaluate(argument, scope)).collect::<ParseResult<Vec<_>>>()?;
-    if call.expand
+    if call.expands_last_argument
         && let Some(last) = values.pop()
     {
         let argument_span = call.arguments.last().map_or(span, |argument| argument.span);
         let Some(list) = last.as_list() else {
-            return Err(Problem::new(
+            return Err(RawDiagnostic::new(
                 argument_span,
                 "Invalid expanding argument value",
                 "The argument before ... must be a list or a set.",
             ));
         };
-        evaluator.charge(argument_span, 24 * list.items.len() as u64)?;
+        evaluator.charge_budget(argument_span, 24 * list.items.len() as u64)?;
         values.extend(list.items.iter().cloned());
     }
     check_argument_count(function, call, values.len(), span)?;
-    evaluator.charge(span, values.iter().fold(64, |sum, value| value.size().saturating_add(sum)))?;
+    evaluator.charge_budget(span, values.iter().fold(64, |sum, value| value.size().saturating_add(sum)))?;
     (function.run)(&Arguments { context: &evaluator.context, values: &values }).map_err(|error| match error {
         FunctionError::Argument(index, message) => {
             let name = parameter_name(function, index);
             let argument_span =
                 call.arguments.get(index).or(call.arguments.last()).map_or(span, |argument| argument.span);
-            Problem::new(
+            RawDiagnostic::new(
                 argument_span,
                 "Invalid function argument",
                 format!("Invalid value for {name:?} parameter: {message}."),
             )
         }
-        FunctionError::Call(message) => Problem::new(
-            call.head,
+        FunctionError::Call(message) => RawDiagnostic::new(
+            call.name_span,
             "Error in function call",
             format!("Call to function {:?} failed: {message}.", call.name),
         ),
@@ -215,12 +215,12 @@ fn check_argument_count(function: &Function, call: &Call, actual: usize, span: S
             "Function {:?} expects {qualifier}{required} argument(s). Missing value for {missing:?}.",
             call.name
         );
-        return Err(Problem::new(span, "Not enough function arguments", detail));
+        return Err(RawDiagnostic::new(span, "Not enough function arguments", detail));
     }
     if actual > function.parameters.len() && !variadic {
         let detail = format!("Function {:?} expects only {} argument(s).", call.name, function.parameters.len());
         let argument_span = call.arguments.get(function.parameters.len()).map_or(span, |argument| argument.span);
-        return Err(Problem::new(argument_span, "Too many function arguments", detail));
+        return Err(RawDiagnostic::new(argument_span, "Too many function arguments", detail));
     }
     Ok(())
 }
@@ -230,10 +230,14 @@ fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'
         let problem_count = evaluator.local_problems.borrow().len();
         let result = evaluator.evaluate(argument, scope);
         evaluator.undo_local_problems(problem_count);
-        result.or_else(|problem| evaluator.charge(span, SUPPRESSED_ERROR_COST).and(Err(problem)))
+        result.or_else(|diagnostic| evaluator.charge_budget(span, SUPPRESSED_ERROR_COST).and(Err(diagnostic)))
     };
     let fail = |detail: &str| {
-        Err(Problem::new(span, "Error in function call", format!("Call to function {:?} failed: {detail}.", call.name)))
+        Err(RawDiagnostic::new(
+            span,
+            "Error in function call",
+            format!("Call to function {:?} failed: {detail}.", call.name),
+        ))
     };
     match (call.name.as_str(), &*call.arguments) {
         ("try", []) => fail("at least one argument is required"),
@@ -242,7 +246,7 @@ fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'
             for argument in arguments {
                 match try_evaluate(argument) {
                     Ok(value) => return Ok(value),
-                    Err(problem) => details.push(problem.detail.clone()),
+                    Err(diagnostic) => details.push(diagnostic.detail.clone()),
                 }
             }
             fail(&format!("no expression succeeded: {}", details.join(" ")))
@@ -251,14 +255,14 @@ fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'
         ("convert", [argument, target_type]) => {
             let value = evaluator.evaluate(argument, scope)?;
             let target_type = Type::parse(target_type, evaluator)?;
-            evaluator.charge(span, value.size())?;
+            evaluator.charge_budget(span, value.size())?;
             target_type.convert(&value).map_err(|mismatch| {
                 let detail = format!(
                     "Invalid value for \"value\" parameter: cannot convert to {}: {}.",
                     target_type.describe(),
                     mismatch.message()
                 );
-                Problem::new(argument.span, "Invalid function argument", detail)
+                RawDiagnostic::new(argument.span, "Invalid function argument", detail)
             })
         }
         ("can", _) => fail("exactly one argument is required"),

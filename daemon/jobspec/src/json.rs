@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::number::Number;
 use crate::source::Span;
 use crate::value::Value;
@@ -53,7 +53,7 @@ impl Node {
 /// Parses one JSON document.
 pub(crate) fn parse(source: &str) -> ParseResult<Node> {
     let mut parser = Parser { source, bytes: source.as_bytes(), pos: 0 };
-    let node = parser.parse_node(0).map_err(|problem| problem.with_invisible_char_hint(source))?;
+    let node = parser.parse_node(0).map_err(|diagnostic| diagnostic.with_invisible_char_hint(source))?;
     parser.skip_whitespace();
     if parser.pos < source.len() {
         return Err(parser.error("Only white space may follow the JSON value.").with_invisible_char_hint(source));
@@ -78,15 +78,15 @@ impl Parser<'_> {
         self.bytes.get(self.pos).copied().unwrap_or(0)
     }
 
-    fn error(&self, detail: &str) -> Problem {
+    fn error(&self, detail: &str) -> RawDiagnostic {
         let next = self.source.get(self.pos..).and_then(|rest| rest.chars().next());
         let summary = if next.is_some() { "Invalid JSON" } else { "Unexpected end of JSON" };
-        Problem::new(Span::new(self.pos, self.pos + next.map_or(0, char::len_utf8)), summary, detail)
+        RawDiagnostic::new(Span::new(self.pos, self.pos + next.map_or(0, char::len_utf8)), summary, detail)
     }
 
     fn parse_node(&mut self, depth: usize) -> ParseResult<Node> {
         if depth > MAX_DEPTH {
-            return Err(Problem::new(
+            return Err(RawDiagnostic::new(
                 Span::new(self.pos, self.pos + 1),
                 "Nesting too deep",
                 format!("JSON may be nested {MAX_DEPTH} deep."),
@@ -184,7 +184,11 @@ impl Parser<'_> {
         }
         let number = self.source.get(start..self.pos).and_then(Number::parse);
         number.map(NodeKind::Number).ok_or_else(|| {
-            Problem::new(Span::new(start, self.pos), "Invalid JSON", "This is not a number, or one of too many digits.")
+            RawDiagnostic::new(
+                Span::new(start, self.pos),
+                "Invalid JSON",
+                "This is not a number, or one of too many digits.",
+            )
         })
     }
 
@@ -208,7 +212,7 @@ impl Parser<'_> {
                     out.push(self.parse_escape()?);
                 }
                 _ if self.pos >= self.bytes.len() => {
-                    return Err(Problem::new(
+                    return Err(RawDiagnostic::new(
                         Span::new(start, start + 1),
                         "Unexpected end of JSON",
                         "This string is not closed by a double quote.",

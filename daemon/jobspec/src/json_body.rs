@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use crate::diagnostic::ParseResult;
+use crate::hcl2;
 use crate::json::{Member, Node, NodeKind, parse};
-use crate::native;
 use crate::schema::{BlockSchema, Content, FILE, Schema};
 use crate::source::Span;
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
@@ -95,7 +95,7 @@ fn convert_blocks(
                 kind: kind.to_owned(),
                 kind_span,
                 labels: labels.clone(),
-                brace: node.span,
+                brace_span: node.span,
                 body,
             }));
             Ok(())
@@ -142,7 +142,7 @@ fn convert_dynamic_blocks(
         kind: "dynamic".to_owned(),
         kind_span: kind_member.name_span,
         labels: vec![label],
-        brace: node.span,
+        brace_span: node.span,
         body: Body { items: parts },
     };
     items.push(Item::Block(block));
@@ -162,12 +162,12 @@ fn convert_expression(node: &Node) -> ParseResult<Expression> {
         NodeKind::Null => Kind::Null,
         NodeKind::Bool(bool) => Kind::Bool(*bool),
         NodeKind::Number(number) => Kind::Number(number.clone()),
-        NodeKind::Text(text) => return native::parse_template(text, node.span),
+        NodeKind::Text(text) => return hcl2::parse_template(text, node.span),
         NodeKind::Array(nodes) => Kind::List(nodes.iter().map(convert_expression).collect::<ParseResult<_>>()?),
         NodeKind::Object(members) => {
             let items = members.iter().map(|member| {
                 let key = if member.name.contains("${") || member.name.contains("%{") {
-                    native::parse_template(&member.name, member.name_span)?
+                    hcl2::parse_template(&member.name, member.name_span)?
                 } else {
                     Expression { span: member.name_span, kind: Kind::Text(Arc::from(member.name.as_str())) }
                 };

@@ -25,13 +25,13 @@ mod variables;
 
 use std::collections::BTreeMap;
 
-use nomadd_hcl::{diagnostic, hcl1, native, number, source, tree};
+use nomadd_hcl::{diagnostic, hcl1, hcl2, number, source, tree};
 use nomadd_model::spec::Job;
 use nomadd_model::value::Time;
 use serde_json::Value as Json;
 
 use decode::{BlockInstance, Decoder};
-use diagnostic::Problem;
+use diagnostic::RawDiagnostic;
 pub use diagnostic::{Diagnostic, Errors};
 use evaluate::{Evaluator, Scope};
 pub use functions::names as function_names;
@@ -120,7 +120,7 @@ pub struct Options<'a> {
 
 /// A parsed job file.
 #[derive(Clone, Debug)]
-pub struct Parsed {
+pub struct ParsedJob {
     pub job: Job,
     /// Warnings about ignored or suspicious input.
     pub warnings: Vec<String>,
@@ -134,14 +134,14 @@ pub struct Parsed {
 }
 
 /// Parses a job file. Errors are in source order.
-pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors> {
+pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<ParsedJob, Errors> {
     if source.text.len() > SIZE_LIMIT {
         let detail = format!("The file has {} bytes; the limit is {SIZE_LIMIT}.", source.text.len());
         return Err(Diagnostic::without_position(source.name, "File too large", detail).into());
     }
     let text = &*nomadd_text::normalize(source.text);
     let file = File::new(source.name, text);
-    let to_errors = |problem| Errors::from(Diagnostic::from_problem(&file, problem));
+    let to_errors = |diagnostic| Errors::from(Diagnostic::from_problem(&file, diagnostic));
     if options.dialect == Dialect::Hcl1 {
         return evaluate(&hcl1::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Hcl1, options);
     }
@@ -153,18 +153,18 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         }
         return evaluate(&json_body::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Json, options);
     }
-    let problem = match native::parse_body(text) {
+    let diagnostic = match hcl2::parse_body(text) {
         Ok(body) => {
             let mut parsed = evaluate(&body, &file, decode::Dialect::Hcl2, options)?;
             let warning = line_endings::check_file(&file).or_else(|| line_endings::check_scripts(&parsed.job, &file));
             parsed.warnings.extend(warning);
             return Ok(parsed);
         }
-        Err(problem) => problem,
+        Err(diagnostic) => diagnostic,
     };
     // Report the HCL2 error unless the file is valid HCL1, because most files are meant to be HCL2.
-    let may_be_hcl1 = !native::HCL2_ONLY_ERRORS.contains(&&*problem.summary);
-    let mut errors = to_errors(problem);
+    let may_be_hcl1 = !hcl2::HCL2_ONLY_ERRORS.contains(&&*diagnostic.summary);
+    let mut errors = to_errors(diagnostic);
     let hcl1_body = hcl1::parse_body(text).ok().filter(|body| may_be_hcl1 && hcl1::has_no_hcl2_features(body));
     let mut parsed = match hcl1_body.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
         Some(Ok(parsed)) => parsed,
@@ -174,7 +174,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
             {
                 let existing_hint = error.suggestion.take().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
                 error.suggestion =
-                    Some(format!("{existing_hint}if this file is HCL1, its error is: {}", hcl1_error.headline()));
+                    Some(format!("{existing_hint}if this file is HCL1, its error is: {}", hcl1_error.one_line()));
             }
             return Err(errors);
         }
@@ -194,45 +194,50 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
     Ok(parsed)
 }
 
-fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Options<'_>) -> Result<Parsed, Errors> {
+fn evaluate(
+    body: &Body,
+    file: &File<'_>,
+    dialect: decode::Dialect,
+    options: &Options<'_>,
+) -> Result<ParsedJob, Errors> {
     let evaluator = Evaluator::new(options.files, options.now, options.seed);
     let (values, mut warnings) = variables::resolve(body, file, options, &evaluator).map_err(Errors)?;
-    let mut decoder = Decoder { evaluator: &evaluator, file, dialect, problems: Vec::new(), warnings: Vec::new() };
+    let mut decoder = Decoder { evaluator: &evaluator, file, dialect, diagnostics: Vec::new(), warnings: Vec::new() };
     let job = decode_job(body, &mut decoder);
-    let Decoder { mut problems, warnings: decoder_warnings, dialect, .. } = decoder;
+    let Decoder { mut diagnostics, warnings: decoder_warnings, dialect, .. } = decoder;
     warnings.extend(decoder_warnings);
-    problems.append(&mut evaluator.local_problems.borrow_mut());
-    if problems.is_empty() {
+    diagnostics.append(&mut evaluator.local_problems.borrow_mut());
+    if diagnostics.is_empty() {
         // Unused locals are evaluated too, but only if the job has no errors that theirs could hide.
         let names: Vec<String> = evaluator.locals.borrow().iter().flat_map(|locals| locals.keys().cloned()).collect();
         for name in names {
             let _ = evaluator.local_value(&name, Span::default());
         }
-        problems.append(&mut evaluator.local_problems.borrow_mut());
+        diagnostics.append(&mut evaluator.local_problems.borrow_mut());
     }
-    problems.sort_by_key(|problem| problem.span);
-    problems.dedup_by(|a, b| a.span == b.span && a.summary == b.summary && a.detail == b.detail);
-    let to_errors = |problems: Vec<Problem>| {
-        Errors(problems.into_iter().map(|problem| Diagnostic::from_problem(file, problem)).collect())
+    diagnostics.sort_by_key(|diagnostic| diagnostic.span);
+    diagnostics.dedup_by(|a, b| a.span == b.span && a.summary == b.summary && a.detail == b.detail);
+    let to_errors = |diagnostics: Vec<RawDiagnostic>| {
+        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_problem(file, diagnostic)).collect())
     };
     let mut job = match job {
-        Ok(job) if problems.is_empty() => job,
-        Err(errors) if problems.is_empty() => return Err(errors),
-        _ => return Err(to_errors(problems)),
+        Ok(job) if diagnostics.is_empty() => job,
+        Err(errors) if diagnostics.is_empty() => return Err(errors),
+        _ => return Err(to_errors(diagnostics)),
     };
-    rules::apply_job_rules(&mut job, dialect, &evaluator).map_err(|problem| to_errors(vec![problem]))?;
+    rules::apply_job_rules(&mut job, dialect, &evaluator).map_err(|diagnostic| to_errors(vec![diagnostic]))?;
     let span = job.span;
     let mut block_positions = BTreeMap::new();
     let json = job.into_json(file, "", &mut block_positions);
     let job: Job = serde_json::from_value(json).map_err(|error| {
         Errors::from(Diagnostic::from_problem(
             file,
-            Problem::new(span, "Unsuitable value", format!("This job cannot be read: {error}.")),
+            RawDiagnostic::new(span, "Unsuitable value", format!("This job cannot be read: {error}.")),
         ))
     })?;
     let variables = values.iter().map(|(name, value)| (name.clone(), value.to_json())).collect();
     let dialect = if dialect == decode::Dialect::Hcl1 { Dialect::Hcl1 } else { Dialect::Auto };
-    Ok(Parsed { job, warnings, variables, block_positions, dialect })
+    Ok(ParsedJob { job, warnings, variables, block_positions, dialect })
 }
 
 /// Finds the one job of a file and decodes it.
@@ -251,25 +256,25 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
                     "An argument named {:?} is not expected here: the top level has blocks of type job, variable, variables and locals.",
                     attribute.name
                 );
-                decoder.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
+                decoder.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
             }
         }
     }
     let Some((block, duplicates)) = jobs.split_first() else {
         // A file of another kind has an error in every line, so report only this one, unless "job" is misspelt.
-        decoder.problems.retain(|problem| problem.detail.contains("Did you mean \"job\"?"));
+        decoder.diagnostics.retain(|diagnostic| diagnostic.detail.contains("Did you mean \"job\"?"));
         let detail = "A job file has one block of the form: job \"name\" { … }".to_owned();
         return Err(Diagnostic::without_position(decoder.file.name, "Missing job block", detail).into());
     };
     for duplicate in duplicates {
         let detail = format!(
             "Only one job block is allowed. Another was defined at {}.",
-            decoder.file.format_span(block.head())
+            decoder.file.format_span(block.header_span())
         );
-        decoder.report(Problem::new(duplicate.head(), "Duplicate job block", detail));
+        decoder.report(RawDiagnostic::new(duplicate.header_span(), "Duplicate job block", detail));
     }
     let Some(schema::Content::Schema(schema)) = schema::FILE.block("job").map(|inner| inner.content) else {
-        return Ok(Node::new(block.head()));
+        return Ok(Node::new(block.header_span()));
     };
     let mut job = decoder.decode_block(schema, &BlockInstance::from_block(block), &Scope::root(&[]));
     if let Some(label) = block.labels.first() {

@@ -3,10 +3,10 @@
 //! Validation sees only the job, so it identifies an error by group, task and key. These are looked up in the
 //! unevaluated syntax tree.
 
-use crate::diagnostic::{Diagnostic, Errors, Problem};
+use crate::diagnostic::{Diagnostic, Errors, RawDiagnostic};
 use crate::source::{File, Span};
 use crate::tree::{Block, Body, Item};
-use crate::{Source, hcl1, json_body, native};
+use crate::{Source, hcl1, hcl2, json_body};
 
 /// A validation error of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,13 +26,13 @@ pub fn locate(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
     let body = match json_body::is_json(text) {
         true => json_body::parse_body(text),
         // Both syntaxes give names the same positions.
-        false => native::parse_body(text).or_else(|_| hcl1::parse_body(text)),
+        false => hcl2::parse_body(text).or_else(|_| hcl1::parse_body(text)),
     };
     let body = body.unwrap_or_default();
     let file = File::new(source.name, text);
     let diagnostics = errors.iter().filter_map(|error| {
         let span = find_span(&body, error)?;
-        Some(Diagnostic::from_problem(&file, Problem::new(span, "Invalid task", error.message)))
+        Some(Diagnostic::from_problem(&file, RawDiagnostic::new(span, "Invalid task", error.message)))
     });
     Errors(diagnostics.collect())
 }
@@ -60,7 +60,7 @@ struct Element<'t> {
 
 impl<'t> Element<'t> {
     fn from_block(block: &'t Block) -> Self {
-        Self { span: block.head(), body: Some(&block.body) }
+        Self { span: block.header_span(), body: Some(&block.body) }
     }
 
     /// Returns the child with this name and, if given, label, provided that it is unique. A dynamic block matches any

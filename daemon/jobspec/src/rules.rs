@@ -4,14 +4,14 @@
 use serde_json::{Value as Json, json};
 
 use crate::decode::{BlockInstance, Dialect};
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::Evaluator;
 use crate::node::{Field, Node};
 use crate::schema::BlockSchema;
 
 /// Applies the rules of one block, right after it was decoded.
 pub(crate) fn apply_block_rules(schema: &BlockSchema, block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
-    match schema.api {
+    match schema.api_name {
         "Constraints" | "Affinities" => expand_operator_shorthand(node),
         "Networks" => reserve_ports(node),
         "Vault" => {
@@ -81,11 +81,11 @@ fn check_group_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResul
             "Invalid policy type, expected \"horizontal\" but found {:?}",
             node.text("Type").unwrap_or_default()
         );
-        return Err(Problem::new(block.head, "Invalid scaling policy type", detail));
+        return Err(RawDiagnostic::new(block.header_span, "Invalid scaling policy type", detail));
     }
     if !node.has("Max") {
         let detail = "The argument \"max\" is required, but no definition was found.";
-        return Err(Problem::new(block.head, "Missing required argument", detail));
+        return Err(RawDiagnostic::new(block.header_span, "Missing required argument", detail));
     }
     node.set("Type", Json::from("horizontal"));
     Ok(())
@@ -98,7 +98,7 @@ fn check_task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult
         "cpu" => "vertical_cpu",
         "mem" => "vertical_mem",
         _ => {
-            return Err(Problem::new(
+            return Err(RawDiagnostic::new(
                 label.span,
                 "Invalid scaling policy name",
                 "scaling policy name must be \"cpu\" or \"mem\"",
@@ -107,7 +107,7 @@ fn check_task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult
     };
     if let Some(actual) = node.text("Type").filter(|actual| *actual != kind) {
         let detail = format!("Invalid policy type, expected {kind:?} but found {actual:?}");
-        return Err(Problem::new(block.head, "Invalid scaling policy type", detail));
+        return Err(RawDiagnostic::new(block.header_span, "Invalid scaling policy type", detail));
     }
     node.set("Type", Json::from(kind));
     Ok(())
@@ -169,7 +169,7 @@ fn inherit_vault_and_secrets(
         }
         extract_default_identity(task);
         // Inherited blocks are copied into every task, so the copies count against the evaluator's budget.
-        evaluator.charge(task.span, task.size())?;
+        evaluator.charge_budget(task.span, task.size())?;
     }
     Ok(group)
 }

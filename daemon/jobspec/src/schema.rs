@@ -26,8 +26,8 @@ pub(crate) enum Kind {
 }
 
 pub(crate) struct Argument {
-    pub hcl: &'static str,
-    pub api: &'static str,
+    pub hcl_name: &'static str,
+    pub api_name: &'static str,
     pub kind: Kind,
     pub required: bool,
 }
@@ -58,8 +58,8 @@ pub(crate) enum Content {
 }
 
 pub(crate) struct BlockSchema {
-    pub hcl: &'static str,
-    pub api: &'static str,
+    pub hcl_name: &'static str,
+    pub api_name: &'static str,
     pub cardinality: Cardinality,
     pub content: Content,
 }
@@ -84,11 +84,11 @@ pub(crate) struct Schema {
 
 impl Schema {
     pub fn argument(&self, name: &str) -> Option<&'static Argument> {
-        self.arguments.iter().find(|argument| argument.hcl == name)
+        self.arguments.iter().find(|argument| argument.hcl_name == name)
     }
 
     pub fn block(&self, name: &str) -> Option<&'static BlockSchema> {
-        self.blocks.iter().find(|block| block.hcl == name)
+        self.blocks.iter().find(|block| block.hcl_name == name)
     }
 }
 
@@ -104,8 +104,8 @@ const fn labelled(
     Schema { labels, arguments, blocks, obsolete: &[] }
 }
 
-const fn argument(hcl: &'static str, api: &'static str, kind: Kind) -> Argument {
-    Argument { hcl, api, kind, required: false }
+const fn argument(hcl_name: &'static str, api_name: &'static str, kind: Kind) -> Argument {
+    Argument { hcl_name, api_name, kind, required: false }
 }
 
 const fn text(hcl: &'static str, api: &'static str) -> Argument {
@@ -141,30 +141,30 @@ const fn required(mut argument: Argument) -> Argument {
     argument
 }
 
-const fn one(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::Schema(schema) }
+const fn single_block(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::Schema(schema) }
 }
 
-const fn many(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::Many, content: Content::Schema(schema) }
+const fn repeated_block(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::Many, content: Content::Schema(schema) }
 }
 
-const fn keyed(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::Keyed, content: Content::Schema(schema) }
+const fn keyed_block(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::Keyed, content: Content::Schema(schema) }
 }
 
-const fn one_per_label(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::OnePerLabel, content: Content::Schema(schema) }
+const fn one_per_label(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::OnePerLabel, content: Content::Schema(schema) }
 }
 
-const fn map_block(hcl: &'static str, api: &'static str) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::TextMap }
+const fn map_block(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::TextMap }
 }
 
-const fn list_map_block(hcl: &'static str, api: &'static str) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::ListMap }
+const fn list_map_block(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::ListMap }
 }
 
-const fn schemaless(hcl: &'static str, api: &'static str) -> BlockSchema {
-    BlockSchema { hcl, api, cardinality: Cardinality::One, content: Content::Schemaless }
+const fn schemaless(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::Schemaless }
 }

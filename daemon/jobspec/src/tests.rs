@@ -9,20 +9,20 @@ mod robustness;
 use nomadd_model::value::Time;
 
 use crate::evaluate::{Evaluator, Scope};
-use crate::{Errors, Files, Options, Parsed, Source, native, parse};
+use crate::{Errors, Files, Options, ParsedJob, Source, hcl2, parse};
 
 /// Evaluates an expression to JSON text or an error message.
 fn eval_with_files(text: &str, files: Option<&dyn Files>) -> Result<String, String> {
     let evaluator = Evaluator::new(files, Time(0), 7);
     let value =
-        native::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
-    value.map(|value| crate::functions::to_json_string(&value)).map_err(|problem| problem.detail.clone())
+        hcl2::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
+    value.map(|value| crate::functions::to_json_string(&value)).map_err(|diagnostic| diagnostic.detail.clone())
 }
 
 fn eval(text: &str) -> Result<String, String> {
     eval_with_files(text, None)
 }
 
-fn parse_job(text: &str) -> Result<Parsed, Errors> {
+fn parse_job(text: &str) -> Result<ParsedJob, Errors> {
     parse(Source { name: "test.hcl", text }, &Options::default())
 }

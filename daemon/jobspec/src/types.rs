@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::{Evaluator, Scope};
 use crate::tree::{Expression, Kind};
 use crate::value::{ListKind, MapKind, Value};
@@ -67,21 +67,21 @@ impl Type {
                 "any" => Ok(Self::Any),
                 "list" | "set" | "map" => {
                     let detail = format!("{} needs the type of its elements in parentheses.", reference.root);
-                    Err(Problem::new(expression.span, "Invalid type specification", detail))
+                    Err(RawDiagnostic::new(expression.span, "Invalid type specification", detail))
                 }
                 "object" | "tuple" => {
                     let detail = format!("{} needs the types of what it contains in parentheses.", reference.root);
-                    Err(Problem::new(expression.span, "Invalid type specification", detail))
+                    Err(RawDiagnostic::new(expression.span, "Invalid type specification", detail))
                 }
                 other => {
                     let detail = format!("{other:?} is not a type; the types are {valid_types}.");
-                    Err(Problem::new(expression.span, "Invalid type specification", detail))
+                    Err(RawDiagnostic::new(expression.span, "Invalid type specification", detail))
                 }
             },
             Kind::Call(call) => {
                 let [argument] = &*call.arguments else {
                     let detail = format!("{} takes one argument.", call.name);
-                    return Err(Problem::new(call.head, "Invalid type specification", detail));
+                    return Err(RawDiagnostic::new(call.name_span, "Invalid type specification", detail));
                 };
                 match call.name.as_str() {
                     "list" => Ok(Self::List(Box::new(Self::parse(argument, evaluator)?))),
@@ -91,7 +91,7 @@ impl Type {
                         Kind::List(items) => Ok(Self::Tuple(
                             items.iter().map(|item| Self::parse(item, evaluator)).collect::<ParseResult<_>>()?,
                         )),
-                        _ => Err(Problem::new(
+                        _ => Err(RawDiagnostic::new(
                             argument.span,
                             "Invalid type specification",
                             "tuple needs a list of types: tuple([string, number]).",
@@ -101,7 +101,7 @@ impl Type {
                         Kind::Object(items) => {
                             let fields = items.iter().map(|(key, type_expression)| match &key.kind {
                                 Kind::Text(name) => Ok((Arc::clone(name), Field::parse(type_expression, evaluator)?)),
-                                _ => Err(Problem::new(
+                                _ => Err(RawDiagnostic::new(
                                     key.span,
                                     "Invalid type specification",
                                     "The attributes of an object type have plain names.",
@@ -109,7 +109,7 @@ impl Type {
                             });
                             Ok(Self::Object(fields.collect::<ParseResult<_>>()?))
                         }
-                        _ => Err(Problem::new(
+                        _ => Err(RawDiagnostic::new(
                             argument.span,
                             "Invalid type specification",
                             "object needs attributes with their types: object({ name = string }).",
@@ -117,11 +117,11 @@ impl Type {
                     },
                     other => {
                         let detail = format!("{other:?} is not a type; the types are {valid_types}.");
-                        Err(Problem::new(call.head, "Invalid type specification", detail))
+                        Err(RawDiagnostic::new(call.name_span, "Invalid type specification", detail))
                     }
                 }
             }
-            _ => Err(Problem::new(
+            _ => Err(RawDiagnostic::new(
                 expression.span,
                 "Invalid type specification",
                 format!("A type specification is one of {valid_types}."),
@@ -252,7 +252,7 @@ impl Field {
                     let value_type = Type::parse(value_type, evaluator)?;
                     let value = evaluator.evaluate(default, &Scope::root(&[]))?;
                     let value = value_type.convert(&value).map_err(|mismatch| {
-                        Problem::new(
+                        RawDiagnostic::new(
                             default.span,
                             "Invalid default value for optional attribute",
                             format!(
@@ -263,8 +263,8 @@ impl Field {
                     })?;
                     Ok(Self { value_type, default: Some(value) })
                 }
-                _ => Err(Problem::new(
-                    call.head,
+                _ => Err(RawDiagnostic::new(
+                    call.name_span,
                     "Invalid type specification",
                     "optional() takes a type and an optional default value.",
                 )),

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use nomadd_text::nearest;
 
-use crate::diagnostic::{Diagnostic, Problem};
+use crate::diagnostic::{Diagnostic, RawDiagnostic};
 use crate::evaluate::{Evaluator, Local, LocalState, Scope, UnknownNamePolicy};
 use crate::source::{File, Span};
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind};
 use crate::types::Type;
 use crate::value::Value;
-use crate::{Options, json_body, native};
+use crate::{Options, hcl2, json_body};
 
 /// The prefix of environment variables that set a variable.
 pub(crate) const ENV_PREFIX: &str = "NOMAD_VAR_";
@@ -29,7 +29,7 @@ pub(crate) struct Resolver<'c, 'a> {
     file: &'c File<'c>,
     evaluator: &'c Evaluator<'a>,
     declarations: BTreeMap<String, Declaration<'a>>,
-    problems: Vec<Diagnostic>,
+    diagnostics: Vec<Diagnostic>,
     pub warnings: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn resolve<'a>(
     evaluator: &Evaluator<'a>,
 ) -> Result<ValuesAndWarnings, Vec<Diagnostic>> {
     let mut resolver =
-        Resolver { file, evaluator, declarations: BTreeMap::new(), problems: Vec::new(), warnings: Vec::new() };
+        Resolver { file, evaluator, declarations: BTreeMap::new(), diagnostics: Vec::new(), warnings: Vec::new() };
     let mut locals = BTreeMap::new();
     for item in &body.items {
         let Item::Block(block) = item else { continue };
@@ -57,8 +57,8 @@ pub(crate) fn resolve<'a>(
     }
     resolver.apply_inputs(options);
     resolver.check_values();
-    if !resolver.problems.is_empty() {
-        return Err(resolver.problems);
+    if !resolver.diagnostics.is_empty() {
+        return Err(resolver.diagnostics);
     }
     let values: BTreeMap<String, Value> = resolver
         .declarations
@@ -72,21 +72,21 @@ pub(crate) fn resolve<'a>(
 }
 
 impl<'a> Resolver<'_, 'a> {
-    fn report(&mut self, problem: Problem) {
-        self.problems.push(Diagnostic::from_problem(self.file, problem));
+    fn report(&mut self, diagnostic: RawDiagnostic) {
+        self.diagnostics.push(Diagnostic::from_problem(self.file, diagnostic));
     }
 
     fn declare(&mut self, block: &'a Block) {
         let [label] = &*block.labels else {
-            let span = block.labels.get(1).map_or(block.brace, |label| label.span);
-            return self.report(Problem::new(
+            let span = block.labels.get(1).map_or(block.brace_span, |label| label.span);
+            return self.report(RawDiagnostic::new(
                 span,
                 "Missing name for variable",
                 "All variable blocks must have 1 labels (name).",
             ));
         };
         let mut declaration =
-            Declaration { span: block.head(), value_type: None, value: None, validations: Vec::new() };
+            Declaration { span: block.header_span(), value_type: None, value: None, validations: Vec::new() };
         let mut default = None;
         for item in &block.body.items {
             match item {
@@ -94,7 +94,7 @@ impl<'a> Resolver<'_, 'a> {
                     "default" => default = Some(&attribute.value),
                     "type" => match self.parse_type(&attribute.value) {
                         Ok(value_type) => declaration.value_type = Some(value_type),
-                        Err(problem) => self.report(problem),
+                        Err(diagnostic) => self.report(diagnostic),
                     },
                     "description" => {}
                     name => {
@@ -102,13 +102,13 @@ impl<'a> Resolver<'_, 'a> {
                         if let Some(suggestion) = nearest(name, ["default", "type", "description"]) {
                             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
-                        self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
+                        self.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
                     }
                 },
                 Item::Block(rule) if rule.kind == "validation" => declaration.validations.push(rule),
                 Item::Block(other) => {
                     let detail = format!("Blocks of type {:?} are not expected here.", other.kind);
-                    self.report(Problem::new(other.kind_span, "Unsupported block type", detail));
+                    self.report(RawDiagnostic::new(other.kind_span, "Unsupported block type", detail));
                 }
             }
         }
@@ -125,7 +125,7 @@ impl<'a> Resolver<'_, 'a> {
     fn parse_type(&self, expression: &Expression) -> crate::diagnostic::ParseResult<Type> {
         // In JSON the type is a string.
         if let Kind::Text(text) = &expression.kind {
-            return Type::parse(&native::parse_expression(text, Some(expression.span))?, self.evaluator);
+            return Type::parse(&hcl2::parse_expression(text, Some(expression.span))?, self.evaluator);
         }
         Type::parse(expression, self.evaluator)
     }
@@ -142,10 +142,10 @@ impl<'a> Resolver<'_, 'a> {
                     "This default value is not compatible with the variable's type constraint: {}.",
                     mismatch.message()
                 );
-                Problem::new(expression.span, "Invalid default value for variable", detail)
+                RawDiagnostic::new(expression.span, "Invalid default value for variable", detail)
             }),
         });
-        result.map_err(|problem| self.report(problem)).ok()
+        result.map_err(|diagnostic| self.report(diagnostic)).ok()
     }
 
     fn declare_all(&mut self, block: &'a Block) {
@@ -160,7 +160,7 @@ impl<'a> Resolver<'_, 'a> {
                 }
                 Item::Block(other) => {
                     let detail = "Only arguments (name = default) are allowed in a variables block.";
-                    self.report(Problem::new(other.kind_span, "Unsupported block type", detail));
+                    self.report(RawDiagnostic::new(other.kind_span, "Unsupported block type", detail));
                 }
             }
         }
@@ -170,7 +170,7 @@ impl<'a> Resolver<'_, 'a> {
         if let Some(previous) = self.declarations.get(name) {
             let detail =
                 format!("A variable named {name:?} is already declared at {}.", self.file.format_span(previous.span));
-            return self.report(Problem::new(declaration.span, "Duplicate variable", detail));
+            return self.report(RawDiagnostic::new(declaration.span, "Duplicate variable", detail));
         }
         // A value that overrides a numeric default is a number too, so that `var.n == 3` holds with `-var n=3`.
         declaration.value_type =
@@ -183,7 +183,7 @@ impl<'a> Resolver<'_, 'a> {
             match item {
                 Item::Attribute(attribute) if locals.contains_key(&attribute.name) => {
                     let detail = format!("The local value {:?} is defined more than once.", attribute.name);
-                    self.report(Problem::new(attribute.name_span, "Duplicate value in locals", detail));
+                    self.report(RawDiagnostic::new(attribute.name_span, "Duplicate value in locals", detail));
                 }
                 Item::Attribute(attribute) => {
                     locals.insert(
@@ -192,7 +192,7 @@ impl<'a> Resolver<'_, 'a> {
                     );
                 }
                 Item::Block(other) => {
-                    self.report(Problem::new(
+                    self.report(RawDiagnostic::new(
                         other.kind_span,
                         "Unsupported block type",
                         "Only arguments (name = value) are allowed in a locals block.",
@@ -234,7 +234,7 @@ impl<'a> Resolver<'_, 'a> {
         let mut diagnostic = Diagnostic::without_position(self.file.name, summary, detail);
         diagnostic.suggestion = nearest(name, self.declarations.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
             .map(|suggestion| format!("did you mean {suggestion:?}?"));
-        self.problems.push(diagnostic);
+        self.diagnostics.push(diagnostic);
     }
 
     /// Sets a variable from a string. It is literal for strings, numbers and untyped variables, and an expression
@@ -245,7 +245,7 @@ impl<'a> Resolver<'_, 'a> {
         let value = match &value_type {
             None => Ok(Value::text(text)),
             Some(value_type) if value_type.is_literal_text() => Ok(Value::text(text)),
-            Some(_) => native::parse_expression(text, None).and_then(|expression| {
+            Some(_) => hcl2::parse_expression(text, None).and_then(|expression| {
                 self.evaluator.unknown_names.set(UnknownNamePolicy::Error);
                 let value = self.evaluator.evaluate(&expression, &Scope::root(&[]));
                 self.evaluator.unknown_names.set(UnknownNamePolicy::KeepAsText);
@@ -254,9 +254,9 @@ impl<'a> Resolver<'_, 'a> {
         };
         match value {
             Ok(value) => self.set(name, value, origin, None),
-            Err(problem) => {
+            Err(diagnostic) => {
                 let trimmed = text.trim();
-                self.problems.push(Diagnostic::from_problem(&File::new(&source_name, trimmed), problem));
+                self.diagnostics.push(Diagnostic::from_problem(&File::new(&source_name, trimmed), diagnostic));
             }
         }
     }
@@ -277,8 +277,10 @@ impl<'a> Resolver<'_, 'a> {
                 let span = declaration.span;
                 declaration.value = Some(Value::Null);
                 let (file, span) = location.unwrap_or((self.file, span));
-                self.problems
-                    .push(Diagnostic::from_problem(file, Problem::new(span, "Invalid value for variable", detail)));
+                self.diagnostics.push(Diagnostic::from_problem(
+                    file,
+                    RawDiagnostic::new(span, "Invalid value for variable", detail),
+                ));
             }
         }
     }
@@ -288,9 +290,9 @@ impl<'a> Resolver<'_, 'a> {
         let file = File::new(name, text);
         self.warnings.extend(crate::line_endings::check_file(&file));
         match read_variable_file(text, self.evaluator) {
-            Err(problems) => {
-                self.problems.extend(problems.into_iter().map(|problem| Diagnostic::from_problem(&file, problem)))
-            }
+            Err(diagnostics) => self
+                .diagnostics
+                .extend(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_problem(&file, diagnostic))),
             Ok(values) => {
                 for (key, span, value) in values {
                     if self.declarations.contains_key(&key) {
@@ -314,9 +316,9 @@ impl<'a> Resolver<'_, 'a> {
             let hint = format!(
                 "set it with -var {name}=…, in a file given by -var-file, or as {ENV_PREFIX}{name} in the environment"
             );
-            self.report(Problem::new(span, format!("Unset variable {name:?}"), detail).with_hint(hint));
+            self.report(RawDiagnostic::new(span, format!("Unset variable {name:?}"), detail).with_hint(hint));
         }
-        if self.problems.is_empty() {
+        if self.diagnostics.is_empty() {
             self.validate();
         }
     }
@@ -331,8 +333,8 @@ impl<'a> Resolver<'_, 'a> {
             })
             .collect();
         for (name, value, rule) in rules {
-            if let Err(problem) = self.validate_rule(&name, value, rule) {
-                self.report(problem);
+            if let Err(diagnostic) = self.validate_rule(&name, value, rule) {
+                self.report(diagnostic);
             }
         }
     }
@@ -344,7 +346,7 @@ impl<'a> Resolver<'_, 'a> {
                 _ => None,
             });
             let detail = format!("The argument {argument_name:?} is required, but no definition was found.");
-            found.ok_or_else(|| Problem::new(rule.kind_span, "Missing required argument", detail))
+            found.ok_or_else(|| RawDiagnostic::new(rule.kind_span, "Missing required argument", detail))
         };
         let is_unsupported = |attribute: &&Attribute| !matches!(attribute.name.as_str(), "condition" | "error_message");
         let attributes = rule
@@ -357,7 +359,7 @@ impl<'a> Resolver<'_, 'a> {
                 "An argument named {:?} is not expected here: a validation block has condition and error_message.",
                 other.name
             );
-            return Err(Problem::new(other.name_span, "Unsupported argument", detail));
+            return Err(RawDiagnostic::new(other.name_span, "Unsupported argument", detail));
         }
         let (condition, message) = (find("condition")?, find("error_message")?);
         let variables_object = Value::object([(Arc::from(name), value)].into_iter().collect());
@@ -368,12 +370,12 @@ impl<'a> Resolver<'_, 'a> {
             Some(true) => Ok(()),
             Some(false) => {
                 let text = self.evaluator.evaluate(&message.value, &scope)?;
-                self.evaluator.charge(message.value.span, text.size())?;
+                self.evaluator.charge_budget(message.value.span, text.size())?;
                 let detail = text.to_text().map_or_else(
                     || format!("The value of {name:?} does not meet its condition."),
                     |text| text.to_string(),
                 );
-                Err(Problem::new(condition.value.span, "Invalid value for variable", detail)
+                Err(RawDiagnostic::new(condition.value.span, "Invalid value for variable", detail)
                     .with_hint(format!("the variable {name:?} must meet this condition")))
             }
             None => {
@@ -381,7 +383,7 @@ impl<'a> Resolver<'_, 'a> {
                     "The result of a validation condition must be a bool, but this is a {}.",
                     outcome.type_name()
                 );
-                Err(Problem::new(condition.value.span, "Invalid variable validation result", detail))
+                Err(RawDiagnostic::new(condition.value.span, "Invalid variable validation result", detail))
             }
         }
     }
@@ -391,23 +393,27 @@ impl<'a> Resolver<'_, 'a> {
 pub(crate) type Assignment = (String, Span, Value);
 
 /// Parses a variable file in HCL or JSON.
-pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Result<Vec<Assignment>, Vec<Problem>> {
-    let body = if json_body::is_json(text) { json_body::parse_attributes(text) } else { native::parse_body(text) };
-    let body = body.map_err(|problem| vec![problem])?;
-    let (mut values, mut problems) = (Vec::new(), Vec::new());
+pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Result<Vec<Assignment>, Vec<RawDiagnostic>> {
+    let body = if json_body::is_json(text) { json_body::parse_attributes(text) } else { hcl2::parse_body(text) };
+    let body = body.map_err(|diagnostic| vec![diagnostic])?;
+    let (mut values, mut diagnostics) = (Vec::new(), Vec::new());
     evaluator.unknown_names.set(UnknownNamePolicy::Error);
     for item in &body.items {
         match item {
             Item::Attribute(attribute) => match evaluator.evaluate(&attribute.value, &Scope::root(&[])) {
                 Ok(value) => values.push((attribute.name.clone(), attribute.value.span, value)),
-                Err(problem) => problems.push(problem),
+                Err(diagnostic) => diagnostics.push(diagnostic),
             },
             Item::Block(block) => {
                 let detail = "Blocks are not allowed here: a variable file has lines of the form name = value.";
-                problems.push(Problem::new(block.kind_span, format!("Unexpected {:?} block", block.kind), detail));
+                diagnostics.push(RawDiagnostic::new(
+                    block.kind_span,
+                    format!("Unexpected {:?} block", block.kind),
+                    detail,
+                ));
             }
         }
     }
     evaluator.unknown_names.set(UnknownNamePolicy::KeepAsText);
-    if problems.is_empty() { Ok(values) } else { Err(problems) }
+    if diagnostics.is_empty() { Ok(values) } else { Err(diagnostics) }
 }

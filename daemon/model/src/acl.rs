@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 pub use auth::*;
 
-use crate::value::{Bytes, ObjectId, Text, TextDuration, Time};
+use crate::value::{Bytes, DurationString, ObjectId, SharedStr, Time};
 use crate::variable::Redacted;
 use crate::{api_struct, string_enum};
 
@@ -21,16 +21,16 @@ api_struct! {
         pub hash: Bytes = "Hash",
         pub job_acl: Option<JobAcl> = "JobACL",
         pub modify_index: u64 = "ModifyIndex",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         pub rules: String = "Rules",
     }
 
     /// The workloads that a policy is attached to. Empty trailing fields mean all.
     pub struct JobAcl {
-        pub group: Text = "Group",
-        pub job_id: Text = "JobID",
-        pub namespace: Text = "Namespace",
-        pub task: Text = "Task",
+        pub group: SharedStr = "Group",
+        pub job_id: SharedStr = "JobID",
+        pub namespace: SharedStr = "Namespace",
+        pub task: SharedStr = "Task",
     }
 
     /// A named set of policies.
@@ -40,30 +40,30 @@ api_struct! {
         pub hash: Bytes = "Hash",
         pub id: ObjectId = "ID",
         pub modify_index: u64 = "ModifyIndex",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         pub policies: Vec<AclPolicyLink> = "Policies",
     }
 
     /// A policy of a role.
     pub struct AclPolicyLink {
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
     }
 
     /// A role of a token. The ID is stored; the name is for display.
     pub struct AclRoleLink {
         pub id: ObjectId = "ID",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
     }
 
     /// A token. Lists leave its secret empty, which leaves the field out.
     pub struct AclToken {
-        pub expiration_ttl: TextDuration = "ExpirationTTL",
-        pub accessor_id: Text = "AccessorID",
-        pub secret_id: Redacted<String> = "SecretID" [omit],
+        pub expiration_ttl: DurationString = "ExpirationTTL",
+        pub accessor_id: SharedStr = "AccessorID",
+        pub secret_id: Redacted<String> = "SecretID" [omit_empty],
         pub name: String = "Name",
         /// `client` or `management`.
-        pub kind: Text = "Type",
-        pub policies: Vec<Text> = "Policies",
+        pub kind: SharedStr = "Type",
+        pub policies: Vec<SharedStr> = "Policies",
         pub roles: Vec<AclRoleLink> = "Roles",
         pub global: bool = "Global",
         pub hash: Bytes = "Hash",
@@ -75,7 +75,7 @@ api_struct! {
 
     /// A short-lived secret that can be exchanged once for a token.
     pub struct OneTimeToken {
-        pub accessor_id: Text = "AccessorID",
+        pub accessor_id: SharedStr = "AccessorID",
         pub create_index: u64 = "CreateIndex",
         pub expires_at: Time = "ExpiresAt",
         pub modify_index: u64 = "ModifyIndex",
@@ -89,11 +89,11 @@ api_struct! {
 
     /// The workload that an identity represents.
     pub struct Workload {
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         /// The parent's ID for periodic and dispatched jobs.
-        pub job_id: Text = "JobID",
-        pub group: Text = "Group",
-        pub task: Text = "Task",
+        pub job_id: SharedStr = "JobID",
+        pub group: SharedStr = "Group",
+        pub task: SharedStr = "Task",
         pub allocation_id: crate::value::AllocationId = "AllocationID",
     }
 
@@ -102,7 +102,7 @@ api_struct! {
         /// The reason that the secret is rejected, in which case nothing is granted.
         pub refusal: Option<TokenRefusal> = "Refusal",
         /// The token's accessor, [`ANONYMOUS`], or empty for a workload.
-        pub accessor_id: Text = "AccessorID",
+        pub accessor_id: SharedStr = "AccessorID",
         pub workload: Option<Workload> = "Workload",
         /// The client agent, if it makes the call with its own node identity.
         pub node: Option<crate::value::NodeId> = "Node",
@@ -160,7 +160,7 @@ impl AclToken {
 impl JobAcl {
     /// Whether the policy is attached to this workload.
     pub fn matches(&self, workload: &Workload) -> bool {
-        let field_matches = |pattern: &Text, actual: &Text| pattern.is_empty() || pattern == actual;
+        let field_matches = |pattern: &SharedStr, actual: &SharedStr| pattern.is_empty() || pattern == actual;
         self.namespace == workload.namespace
             && field_matches(&self.job_id, &workload.job_id)
             && field_matches(&self.group, &workload.group)

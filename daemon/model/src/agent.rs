@@ -40,8 +40,8 @@ api_struct! {
 
     /// The response of `/v1/agent/health`.
     pub struct AgentHealthResponse {
-        pub client: Option<AgentHealth> = "client" [omit],
-        pub server: Option<AgentHealth> = "server" [omit],
+        pub client: Option<AgentHealth> = "client" [omit_empty],
+        pub server: Option<AgentHealth> = "server" [omit_empty],
     }
 
     /// The health of an agent's server or client.
@@ -149,7 +149,7 @@ api_struct! {
         pub meta: BTreeMap<String, String> = "Meta",
         pub modify_index: u64 = "ModifyIndex",
         pub name: String = "Name",
-        pub node_identity_ttl: Duration = "NodeIdentityTTL" [omit],
+        pub node_identity_ttl: Duration = "NodeIdentityTTL" [omit_empty],
         pub scheduler_configuration: Option<NodePoolSchedulerConfiguration> = "SchedulerConfiguration",
     }
 
@@ -172,16 +172,16 @@ api_struct! {
 
     /// Metrics of the last interval.
     pub struct MetricsSummary {
-        pub counters: Vec<SampledValue> = "Counters" [empty],
-        pub gauges: Vec<GaugeValue> = "Gauges" [empty],
-        pub points: Vec<PointValue> = "Points" [empty],
-        pub samples: Vec<SampledValue> = "Samples" [empty],
+        pub counters: Vec<SampledValue> = "Counters" [never_null],
+        pub gauges: Vec<GaugeValue> = "Gauges" [never_null],
+        pub points: Vec<PointValue> = "Points" [never_null],
+        pub samples: Vec<SampledValue> = "Samples" [never_null],
         pub timestamp: String = "Timestamp",
     }
 
     /// A gauge.
     pub struct GaugeValue {
-        pub display_labels: BTreeMap<String, String> = "Labels" [empty],
+        pub display_labels: BTreeMap<String, String> = "Labels" [never_null],
         pub name: String = "Name",
         pub value: f64 = "Value",
     }
@@ -195,7 +195,7 @@ api_struct! {
     /// A counter or sample.
     pub struct SampledValue {
         pub count: i64 = "Count",
-        pub display_labels: BTreeMap<String, String> = "Labels" [empty],
+        pub display_labels: BTreeMap<String, String> = "Labels" [never_null],
         pub max: f64 = "Max",
         pub mean: f64 = "Mean",
         pub min: f64 = "Min",

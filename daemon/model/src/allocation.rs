@@ -13,7 +13,7 @@ use crate::resources::AllocatedResources;
 use crate::small_map::SmallMap;
 use crate::spec::DNSConfig;
 use crate::task_state::{TaskEvent, TaskState};
-use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, NodeId, Text, Time};
+use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, NodeId, SharedStr, Time};
 
 /// The client description of an allocation that was stopped for exceeding `max_run_duration`. Its status is `complete`,
 /// as in Nomad.
@@ -23,38 +23,38 @@ api_struct! {
     /// A task group of a job, placed on a node.
     pub struct Allocation {
         pub alloc_modify_index: u64 = "AllocModifyIndex",
-        pub alloc_states: Vec<AllocState> = "AllocStates" [omit],
+        pub alloc_states: Vec<AllocState> = "AllocStates" [omit_empty],
         pub allocated_resources: Arc<AllocatedResources> = "AllocatedResources",
-        pub client_description: Text = "ClientDescription",
+        pub client_description: SharedStr = "ClientDescription",
         pub client_status: ClientStatus = "ClientStatus",
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
         pub deployment_id: DeploymentId = "DeploymentID",
         pub deployment_status: Option<AllocDeploymentStatus> = "DeploymentStatus",
-        pub desired_description: Text = "DesiredDescription" [omit],
+        pub desired_description: SharedStr = "DesiredDescription" [omit_empty],
         pub desired_status: DesiredStatus = "DesiredStatus",
         pub desired_transition: DesiredTransition = "DesiredTransition",
         pub eval_id: EvaluationId = "EvalID",
-        pub followup_eval_id: EvaluationId = "FollowupEvalID" [omit],
+        pub followup_eval_id: EvaluationId = "FollowupEvalID" [omit_empty],
         pub id: AllocationId = "ID",
         pub job_create_index: u64 = "JobCreateIndex",
-        pub job_id: Text = "JobID",
+        pub job_id: SharedStr = "JobID",
         pub job_version: u64 = "JobVersion",
         pub metrics: Option<Arc<AllocationMetric>> = "Metrics",
         pub modify_index: u64 = "ModifyIndex",
         pub modify_time: i64 = "ModifyTime",
-        pub name: Text = "Name",
-        pub namespace: Text = "Namespace",
+        pub name: SharedStr = "Name",
+        pub namespace: SharedStr = "Namespace",
         pub network_status: Option<Box<AllocNetworkStatus>> = "NetworkStatus",
-        pub next_allocation: AllocationId = "NextAllocation" [omit],
+        pub next_allocation: AllocationId = "NextAllocation" [omit_empty],
         pub node_id: NodeId = "NodeID",
-        pub node_name: Text = "NodeName",
-        pub preempted_allocations: Vec<AllocationId> = "PreemptedAllocations" [omit],
-        pub preempted_by_allocation: AllocationId = "PreemptedByAllocation" [omit],
-        pub previous_allocation: AllocationId = "PreviousAllocation" [omit],
-        pub reschedule_tracker: Option<Box<RescheduleTracker>> = "RescheduleTracker" [omit],
-        pub task_group: Text = "TaskGroup",
-        pub task_states: SmallMap<Text, TaskState> = "TaskStates",
+        pub node_name: SharedStr = "NodeName",
+        pub preempted_allocations: Vec<AllocationId> = "PreemptedAllocations" [omit_empty],
+        pub preempted_by_allocation: AllocationId = "PreemptedByAllocation" [omit_empty],
+        pub previous_allocation: AllocationId = "PreviousAllocation" [omit_empty],
+        pub reschedule_tracker: Option<Box<RescheduleTracker>> = "RescheduleTracker" [omit_empty],
+        pub task_group: SharedStr = "TaskGroup",
+        pub task_states: SmallMap<SharedStr, TaskState> = "TaskStates",
     }
 
     /// The network assigned to an allocation.
@@ -83,7 +83,7 @@ api_struct! {
     pub struct DesiredTransition {
         pub force_reschedule: Option<bool> = "ForceReschedule",
         /// Not in Nomad: the client also stops poststop tasks, after their `kill_timeout`. Since release 0.2.
-        pub force_stop: Option<bool> = "ForceStop" [omit],
+        pub force_stop: Option<bool> = "ForceStop" [omit_empty],
         pub migrate: Option<bool> = "Migrate",
         pub migrate_disable_placement: Option<bool> = "MigrateDisablePlacement",
         pub no_shutdown_delay: Option<bool> = "NoShutdownDelay",

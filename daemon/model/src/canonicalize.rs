@@ -12,17 +12,17 @@ use crate::enums::{JobStatus, JobType};
 use crate::group::{Affinity, Spread};
 use crate::job::{Job, PeriodicConfig, UpdateStrategy};
 use crate::spec;
-use crate::value::{Duration, Text};
+use crate::value::{Duration, SharedStr};
 
 /// The server's defaults for fields that a job omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobDefaults {
     /// The agent's region. It also replaces `global`, which API clients fill in by default.
-    pub region: Text,
+    pub region: SharedStr,
     /// The namespace of the request.
-    pub namespace: Text,
+    pub namespace: SharedStr,
     /// The default node pool of that namespace.
-    pub node_pool: Text,
+    pub node_pool: SharedStr,
     /// The priority of a job that does not specify one.
     pub priority: i64,
 }
@@ -101,7 +101,7 @@ pub fn canonicalize(mut submitted: spec::Job, defaults: &JobDefaults) -> Result<
         kind,
     };
     let region = region.filter(|region| !region.is_empty() && region != "global");
-    let datacenters: Vec<Text> = datacenters.unwrap_or_default().into_iter().map(Text::from).collect();
+    let datacenters: Vec<SharedStr> = datacenters.unwrap_or_default().into_iter().map(SharedStr::from).collect();
     let mut parameterized_job = parameterized_job;
     if let Some(parameterized) = &mut parameterized_job
         && parameterized.payload.is_empty()
@@ -125,14 +125,16 @@ pub fn canonicalize(mut submitted: spec::Job, defaults: &JobDefaults) -> Result<
         multiregion,
         name: context.job_name.clone(),
         namespace: context.namespace.clone(),
-        node_pool: node_pool.filter(|pool| !pool.is_empty()).map_or_else(|| defaults.node_pool.clone(), Text::from),
+        node_pool: node_pool
+            .filter(|pool| !pool.is_empty())
+            .map_or_else(|| defaults.node_pool.clone(), SharedStr::from),
         nomad_token_id: nomad_token_id.unwrap_or_default(),
         parameterized_job,
         parent_id: parent_id.unwrap_or_default().into(),
         payload: payload.unwrap_or_default(),
         periodic: periodic.map(PeriodicConfig::from),
         priority: priority.unwrap_or(defaults.priority),
-        region: region.map_or_else(|| defaults.region.clone(), Text::from),
+        region: region.map_or_else(|| defaults.region.clone(), SharedStr::from),
         spreads: spreads.unwrap_or_default().into_iter().map(Spread::from).collect(),
         stable: stable.unwrap_or_default(),
         status: status.unwrap_or_default().parse().unwrap_or(JobStatus::Pending),
@@ -158,9 +160,9 @@ pub fn canonicalize(mut submitted: spec::Job, defaults: &JobDefaults) -> Result<
 
 /// The job that a block belongs to.
 struct JobContext {
-    namespace: Text,
-    job_id: Text,
-    job_name: Text,
+    namespace: SharedStr,
+    job_id: SharedStr,
+    job_name: SharedStr,
     kind: JobType,
 }
 
@@ -292,7 +294,7 @@ impl From<&Job> for spec::Job {
             kind: Some(kind.as_str().into()),
             priority: Some(*priority),
             all_at_once: Some(*all_at_once),
-            datacenters: Some(datacenters.iter().map(Text::to_string).collect()),
+            datacenters: Some(datacenters.iter().map(SharedStr::to_string).collect()),
             node_pool: Some(node_pool.to_string()),
             constraints: non_empty_list(constraints),
             affinities: convert_non_empty(affinities),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::registration::ServiceRegistration;
-use crate::value::{AllocationId, NodeId, Text};
+use crate::value::{AllocationId, NodeId, SharedStr};
 use crate::{api_struct, string_enum};
 
 /// The maximum size of the check output that a client reports to the servers, in bytes.
@@ -20,19 +20,19 @@ string_enum! {
 api_struct! {
     /// One instance of a service, as the registry stores it.
     pub struct ServiceInstance {
-        pub id: Text = "ID",
-        pub name: Text = "ServiceName",
+        pub id: SharedStr = "ID",
+        pub name: SharedStr = "ServiceName",
         pub provider: Provider = "Provider",
-        pub namespace: Text = "Namespace",
-        pub job_id: Text = "JobID",
+        pub namespace: SharedStr = "Namespace",
+        pub job_id: SharedStr = "JobID",
         pub alloc_id: AllocationId = "AllocID",
         pub node_id: NodeId = "NodeID",
-        pub datacenter: Text = "Datacenter",
-        pub address: Text = "Address",
+        pub datacenter: SharedStr = "Datacenter",
+        pub address: SharedStr = "Address",
         pub port: u16 = "Port",
-        pub tags: Vec<Text> = "Tags",
+        pub tags: Vec<SharedStr> = "Tags",
         /// Absent when the service has no meta, tagged addresses or weights.
-        pub extras: Option<Box<ServiceExtras>> = "Extras" [omit],
+        pub extras: Option<Box<ServiceExtras>> = "Extras" [omit_empty],
         pub checks: Vec<InstanceCheck> = "Checks",
         pub create_index: u64 = "CreateIndex",
         pub modify_index: u64 = "ModifyIndex",
@@ -48,44 +48,44 @@ api_struct! {
 
     /// The last reported state of one check of an instance.
     pub struct InstanceCheck {
-        pub name: Text = "Name",
-        pub kind: Text = "Type",
+        pub name: SharedStr = "Name",
+        pub kind: SharedStr = "Type",
         pub state: CheckState = "Status",
         /// The output at the last change of state, at most [`MAX_REPORTED_CHECK_OUTPUT`] bytes.
-        pub output: Text = "Output",
+        pub output: SharedStr = "Output",
     }
 
     /// A node as the catalog shows it.
     pub struct CatalogNode {
         pub id: NodeId = "ID",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         /// The IP address that the node advertises, without a port.
-        pub address: Text = "Address",
-        pub datacenter: Text = "Datacenter",
-        pub meta: BTreeMap<Text, Text> = "Meta",
+        pub address: SharedStr = "Address",
+        pub datacenter: SharedStr = "Datacenter",
+        pub meta: BTreeMap<SharedStr, SharedStr> = "Meta",
         /// False while the node is down or disconnected; its instances then count as critical.
         pub alive: bool = "Alive",
     }
 
     /// An entry of `/v1/service/NAME?provider=…`: Nomad's registration, plus fields that Nomad does not store.
     pub struct ServiceDetail {
-        pub address: Text = "Address",
+        pub address: SharedStr = "Address",
         pub alloc_id: AllocationId = "AllocID",
-        pub checks: Vec<InstanceCheck> = "Checks" [empty],
+        pub checks: Vec<InstanceCheck> = "Checks" [never_null],
         pub create_index: u64 = "CreateIndex",
-        pub datacenter: Text = "Datacenter",
-        pub extras: Option<Box<ServiceExtras>> = "Extras" [omit],
-        pub id: Text = "ID",
-        pub job_id: Text = "JobID",
-        pub meta: BTreeMap<String, String> = "Meta" [empty],
+        pub datacenter: SharedStr = "Datacenter",
+        pub extras: Option<Box<ServiceExtras>> = "Extras" [omit_empty],
+        pub id: SharedStr = "ID",
+        pub job_id: SharedStr = "JobID",
+        pub meta: BTreeMap<String, String> = "Meta" [never_null],
         pub modify_index: u64 = "ModifyIndex",
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub node_id: NodeId = "NodeID",
         pub port: u16 = "Port",
         pub provider: Provider = "Provider",
-        pub name: Text = "ServiceName",
+        pub name: SharedStr = "ServiceName",
         pub status: CheckState = "Status",
-        pub tags: Vec<Text> = "Tags" [empty],
+        pub tags: Vec<SharedStr> = "Tags" [never_null],
     }
 }
 
@@ -160,7 +160,7 @@ impl ServiceInstance {
         let mut bytes = u64::from(self.port).to_be_bytes().to_vec();
         let alloc_id = self.alloc_id.to_string();
         let fields = [alloc_id.as_str(), &self.id, &self.namespace, &self.address, &self.name];
-        for part in fields.into_iter().chain(self.tags.iter().map(Text::as_str)).chain([key]) {
+        for part in fields.into_iter().chain(self.tags.iter().map(SharedStr::as_str)).chain([key]) {
             bytes.extend_from_slice(part.as_bytes());
         }
         bytes

@@ -1,6 +1,6 @@
 //! Dependencies between jobs, and between the groups of one job.
 
-use crate::value::Text;
+use crate::value::SharedStr;
 use crate::{api_struct, string_enum};
 
 /// The maximum number of `depends_on` blocks in one job or group.
@@ -29,15 +29,15 @@ string_enum! {
 api_struct! {
     /// A `depends_on` block. In a group, the name means a group of the same job if there is one; otherwise a job of the namespace.
     pub struct Dependency {
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         pub condition: DependencyCondition = "Condition",
     }
 
     /// The current state of one `depends_on` block.
     pub struct DependencyStatus {
         /// The group that waits; empty if the whole job does.
-        pub group: Text = "Group",
-        pub name: Text = "Name",
+        pub group: SharedStr = "Group",
+        pub name: SharedStr = "Name",
         /// Whether the name means a group of the same job.
         pub is_group: bool = "IsGroup",
         pub condition: DependencyCondition = "Condition",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::api_struct;
 use crate::enums::DeploymentStatus;
 use crate::job::Job;
-use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, Text, Time};
+use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, SharedStr, Time};
 
 api_struct! {
     /// The rollout of one job version.
@@ -16,16 +16,16 @@ api_struct! {
         pub id: DeploymentId = "ID",
         pub is_multiregion: bool = "IsMultiregion",
         pub job_create_index: u64 = "JobCreateIndex",
-        pub job_id: Text = "JobID",
+        pub job_id: SharedStr = "JobID",
         pub job_modify_index: u64 = "JobModifyIndex",
         pub job_spec_modify_index: u64 = "JobSpecModifyIndex",
         pub job_version: u64 = "JobVersion",
         pub modify_index: u64 = "ModifyIndex",
         pub modify_time: i64 = "ModifyTime",
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub status: DeploymentStatus = "Status",
         pub status_description: String = "StatusDescription",
-        pub task_groups: BTreeMap<Text, DeploymentState> = "TaskGroups",
+        pub task_groups: BTreeMap<SharedStr, DeploymentState> = "TaskGroups",
     }
 
     /// The progress of one group in a deployment.

@@ -11,7 +11,7 @@ use crate::resources::NetworkResource;
 use crate::service::Service;
 use crate::spec::{Constraint, Consul, SpreadTarget, VolumeRequest};
 use crate::task::Task;
-use crate::value::{Duration, ObjectId, Text};
+use crate::value::{Duration, ObjectId, SharedStr};
 
 api_struct! {
     /// A group of tasks that run together on one node.
@@ -20,14 +20,14 @@ api_struct! {
         pub constraints: Vec<Constraint> = "Constraints",
         pub consul: Option<Consul> = "Consul",
         pub count: i64 = "Count",
-        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit_empty],
         pub disconnect: Option<DisconnectStrategy> = "Disconnect",
         pub ephemeral_disk: EphemeralDisk = "EphemeralDisk",
         pub max_client_disconnect: Option<Duration> = "MaxClientDisconnect",
         pub max_run_duration: Option<Duration> = "MaxRunDuration",
         pub meta: BTreeMap<String, String> = "Meta",
         pub migrate: Option<MigrateStrategy> = "Migrate",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         pub networks: Vec<NetworkResource> = "Networks",
         pub prevent_reschedule_on_lost: bool = "PreventRescheduleOnLost",
         pub reschedule_policy: Option<ReschedulePolicy> = "ReschedulePolicy",

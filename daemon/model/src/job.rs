@@ -9,7 +9,7 @@ use crate::dependency::Dependency;
 use crate::enums::{JobStatus, JobType};
 use crate::group::{Affinity, Spread, TaskGroup};
 use crate::spec::{Constraint, JobUIConfig, JobVersionTag, Multiregion, ParameterizedJobConfig};
-use crate::value::{Bytes, Duration, Text};
+use crate::value::{Bytes, Duration, SharedStr};
 
 api_struct! {
     /// A job as servers store it.
@@ -19,25 +19,25 @@ api_struct! {
         pub constraints: Vec<Constraint> = "Constraints",
         pub consul_namespace: String = "ConsulNamespace",
         pub create_index: u64 = "CreateIndex",
-        pub datacenters: Vec<Text> = "Datacenters",
-        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
+        pub datacenters: Vec<SharedStr> = "Datacenters",
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit_empty],
         pub dispatch_idempotency_token: String = "DispatchIdempotencyToken",
         pub dispatched: bool = "Dispatched",
-        pub id: Text = "ID",
+        pub id: SharedStr = "ID",
         pub job_modify_index: u64 = "JobModifyIndex",
         pub meta: BTreeMap<String, String> = "Meta",
         pub modify_index: u64 = "ModifyIndex",
         pub multiregion: Option<Multiregion> = "Multiregion",
-        pub name: Text = "Name",
-        pub namespace: Text = "Namespace",
-        pub node_pool: Text = "NodePool",
+        pub name: SharedStr = "Name",
+        pub namespace: SharedStr = "Namespace",
+        pub node_pool: SharedStr = "NodePool",
         pub nomad_token_id: String = "NomadTokenID",
         pub parameterized_job: Option<ParameterizedJobConfig> = "ParameterizedJob",
-        pub parent_id: Text = "ParentID",
+        pub parent_id: SharedStr = "ParentID",
         pub payload: Bytes = "Payload",
         pub periodic: Option<PeriodicConfig> = "Periodic",
         pub priority: i64 = "Priority",
-        pub region: Text = "Region",
+        pub region: SharedStr = "Region",
         pub spreads: Vec<Spread> = "Spreads",
         pub stable: bool = "Stable",
         pub status: JobStatus = "Status",
@@ -59,7 +59,7 @@ api_struct! {
         pub prohibit_overlap: bool = "ProhibitOverlap",
         pub spec: String = "Spec",
         pub spec_type: String = "SpecType",
-        pub specs: Vec<String> = "Specs" [empty],
+        pub specs: Vec<String> = "Specs" [never_null],
         pub time_zone: String = "TimeZone",
     }
 

@@ -1,6 +1,6 @@
 //! The key-value store behind Consul's KV API.
 
-use crate::value::{Bytes, Text};
+use crate::value::{Bytes, SharedStr};
 use crate::variable::Redacted;
 use crate::{api_struct, string_enum};
 
@@ -19,7 +19,7 @@ api_struct! {
     pub struct KvEntry {
         /// Always 0: there are no sessions.
         pub lock_index: u64 = "LockIndex",
-        pub key: Text = "Key",
+        pub key: SharedStr = "Key",
         pub flags: u64 = "Flags",
         pub value: Redacted<Bytes> = "Value",
         pub create_index: u64 = "CreateIndex",
@@ -29,7 +29,7 @@ api_struct! {
     /// A change of one key, or the removal of all keys with a prefix.
     pub struct KvWrite {
         pub operation: KvOperation = "Operation",
-        pub key: Text = "Key",
+        pub key: SharedStr = "Key",
         pub flags: u64 = "Flags",
         pub value: Redacted<Bytes> = "Value",
         /// Write only if this is the key's modify index; 0 means that the key must not exist.

@@ -7,8 +7,11 @@
 
 /// Defines structs with their API field names.
 ///
-/// `pub field: Type = "Name"` is one field; `[omit]` after the name leaves it out of the JSON when it is zero,
-/// `[empty]` writes an empty list or map as `[]` or `{}` instead of `null`, `[stored]` keeps it out of the API's JSON.
+/// `pub field: Type = "Name"` is one field. One flag may follow the name:
+///
+/// - `[omit_empty]` leaves the field out of the JSON when it is zero, like Go's `omitempty`.
+/// - `[never_null]` writes an empty list or map as `[]` or `{}` instead of `null`.
+/// - `[stored]` keeps the field out of the API's JSON.
 #[macro_export]
 macro_rules! api_struct {
     ($(
@@ -79,16 +82,16 @@ macro_rules! api_struct {
         }
     )*};
     (@write $human:ident, $self:ident . $field:ident) => { ($human || !$crate::field::Field::is_zero(&$self.$field)) };
-    (@write $human:ident, $self:ident . $field:ident, empty) => { ($human || !$crate::field::Field::is_zero(&$self.$field)) };
-    // `omit` behaves the same in both encodings.
-    (@write $human:ident, $self:ident . $field:ident, omit) => {{ let _ = $human; !$crate::field::Field::is_zero(&$self.$field) }};
+    (@write $human:ident, $self:ident . $field:ident, never_null) => { ($human || !$crate::field::Field::is_zero(&$self.$field)) };
+    // `omit_empty` behaves the same in both encodings.
+    (@write $human:ident, $self:ident . $field:ident, omit_empty) => {{ let _ = $human; !$crate::field::Field::is_zero(&$self.$field) }};
     (@write $human:ident, $self:ident . $field:ident, stored) => { (!$human && !$crate::field::Field::is_zero(&$self.$field)) };
     (@complete $object:ident, $key:literal, $ty:ty) => {};
-    (@complete $object:ident, $key:literal, $ty:ty, omit) => { $crate::field::complete::<$ty>($object, $key) };
+    (@complete $object:ident, $key:literal, $ty:ty, omit_empty) => { $crate::field::complete::<$ty>($object, $key) };
     (@complete $object:ident, $key:literal, $ty:ty, $flag:ident) => {};
     (@wrap $self:ident . $field:ident) => { $crate::field::NullIfEmpty(&$self.$field) };
-    (@wrap $self:ident . $field:ident, empty) => { $self.$field };
-    (@wrap $self:ident . $field:ident, omit) => { $crate::field::NullIfEmpty(&$self.$field) };
+    (@wrap $self:ident . $field:ident, never_null) => { $self.$field };
+    (@wrap $self:ident . $field:ident, omit_empty) => { $crate::field::NullIfEmpty(&$self.$field) };
     (@wrap $self:ident . $field:ident, stored) => { $crate::field::NullIfEmpty(&$self.$field) };
 }
 

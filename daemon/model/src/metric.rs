@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api_struct;
 use crate::resources::Resources;
-use crate::value::{Duration, NodeId, Text};
+use crate::value::{Duration, NodeId, SharedStr};
 
 api_struct! {
     /// Explains where an allocation was placed, or why it could not be.
@@ -15,7 +15,7 @@ api_struct! {
         pub coalesced_failures: i64 = "CoalescedFailures",
         pub constraint_filtered: BTreeMap<String, i64> = "ConstraintFiltered",
         pub dimension_exhausted: BTreeMap<String, i64> = "DimensionExhausted",
-        pub node_pool: Text = "NodePool",
+        pub node_pool: SharedStr = "NodePool",
         pub nodes_available: BTreeMap<String, i64> = "NodesAvailable",
         pub nodes_evaluated: i64 = "NodesEvaluated",
         pub nodes_exhausted: i64 = "NodesExhausted",

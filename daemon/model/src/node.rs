@@ -8,18 +8,18 @@ use serde_json::{Map, Value};
 use crate::api_struct;
 use crate::enums::{Eligibility, NodeStatus};
 use crate::resources::NetworkResource;
-use crate::value::{Duration, NodeId, Text, Time};
+use crate::value::{Duration, NodeId, SharedStr, Time};
 
 api_struct! {
     /// A machine that runs allocations.
     pub struct Node {
-        pub attributes: BTreeMap<Text, Text> = "Attributes",
-        pub csi_controller_plugins: BTreeMap<String, CSIInfo> = "CSIControllerPlugins" [empty],
-        pub csi_node_plugins: BTreeMap<String, CSIInfo> = "CSINodePlugins" [empty],
+        pub attributes: BTreeMap<SharedStr, SharedStr> = "Attributes",
+        pub csi_controller_plugins: BTreeMap<String, CSIInfo> = "CSIControllerPlugins" [never_null],
+        pub csi_node_plugins: BTreeMap<String, CSIInfo> = "CSINodePlugins" [never_null],
         pub cgroup_parent: String = "CgroupParent",
-        pub computed_class: Text = "ComputedClass",
+        pub computed_class: SharedStr = "ComputedClass",
         pub create_index: u64 = "CreateIndex",
-        pub datacenter: Text = "Datacenter",
+        pub datacenter: SharedStr = "Datacenter",
         pub drain: bool = "Drain",
         pub drain_strategy: Option<DrainStrategy> = "DrainStrategy",
         pub drivers: BTreeMap<String, DriverInfo> = "Drivers",
@@ -32,13 +32,13 @@ api_struct! {
         pub last_alloc_update_index: u64 = "LastAllocUpdateIndex",
         pub last_drain: Option<DrainMetadata> = "LastDrain",
         pub last_missed_heartbeat_index: u64 = "LastMissedHeartbeatIndex",
-        pub links: BTreeMap<String, String> = "Links" [empty],
-        pub meta: BTreeMap<Text, Text> = "Meta" [empty],
+        pub links: BTreeMap<String, String> = "Links" [never_null],
+        pub meta: BTreeMap<SharedStr, SharedStr> = "Meta" [never_null],
         pub modify_index: u64 = "ModifyIndex",
-        pub name: Text = "Name",
-        pub node_class: Text = "NodeClass",
+        pub name: SharedStr = "Name",
+        pub node_class: SharedStr = "NodeClass",
         pub node_max_allocs: i64 = "NodeMaxAllocs",
-        pub node_pool: Text = "NodePool",
+        pub node_pool: SharedStr = "NodePool",
         pub node_resources: NodeResources = "NodeResources",
         pub reserved_resources: NodeReservedResources = "ReservedResources",
         pub scheduling_eligibility: Eligibility = "SchedulingEligibility",
@@ -50,7 +50,7 @@ api_struct! {
 
     /// The fingerprint of a driver.
     pub struct DriverInfo {
-        pub attributes: BTreeMap<String, String> = "Attributes" [empty],
+        pub attributes: BTreeMap<String, String> = "Attributes" [never_null],
         pub detected: bool = "Detected",
         pub health_description: String = "HealthDescription",
         pub healthy: bool = "Healthy",
@@ -76,7 +76,7 @@ api_struct! {
     /// The status and metadata of the last drain.
     pub struct DrainMetadata {
         pub accessor_id: String = "AccessorID",
-        pub meta: BTreeMap<String, String> = "Meta" [empty],
+        pub meta: BTreeMap<String, String> = "Meta" [never_null],
         pub started_at: Time = "StartedAt",
         pub status: String = "Status",
         pub updated_at: Time = "UpdatedAt",
@@ -206,23 +206,23 @@ api_struct! {
 
     /// A typed attribute of a device.
     pub struct Attribute {
-        pub bool_val: Option<bool> = "Bool" [omit],
-        pub float_val: Option<f64> = "Float" [omit],
-        pub int_val: Option<i64> = "Int" [omit],
-        pub string_val: Option<String> = "String" [omit],
+        pub bool_val: Option<bool> = "Bool" [omit_empty],
+        pub float_val: Option<f64> = "Float" [omit_empty],
+        pub int_val: Option<i64> = "Int" [omit_empty],
+        pub string_val: Option<String> = "String" [omit_empty],
         pub unit: String = "Unit",
     }
 
     /// A CSI plugin instance on a node.
     pub struct CSIInfo {
         pub alloc_id: String = "AllocID",
-        pub controller_info: Option<CSIControllerInfo> = "ControllerInfo" [omit],
+        pub controller_info: Option<CSIControllerInfo> = "ControllerInfo" [omit_empty],
         pub health_description: String = "HealthDescription",
         pub healthy: bool = "Healthy",
-        pub node_info: Option<CSINodeInfo> = "NodeInfo" [omit],
+        pub node_info: Option<CSINodeInfo> = "NodeInfo" [omit_empty],
         pub plugin_id: String = "PluginID",
-        pub provider: String = "Provider" [omit],
-        pub provider_version: String = "ProviderVersion" [omit],
+        pub provider: String = "Provider" [omit_empty],
+        pub provider_version: String = "ProviderVersion" [omit_empty],
         pub requires_controller_plugin: bool = "RequiresControllerPlugin",
         pub requires_topologies: bool = "RequiresTopologies",
         pub update_time: Time = "UpdateTime",

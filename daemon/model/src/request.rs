@@ -13,7 +13,7 @@ use crate::metric::AllocationMetric;
 use crate::node::DrainSpec;
 use crate::plan::{JobDiff, PlanAnnotations};
 use crate::spec;
-use crate::value::{Bytes, EvaluationId, ObjectId, Text, Time};
+use crate::value::{Bytes, EvaluationId, ObjectId, SharedStr, Time};
 
 api_struct! {
     /// A job file to be parsed by the server.
@@ -34,8 +34,8 @@ api_struct! {
     /// A request to validate a job.
     pub struct JobValidateRequest {
         pub job: Option<spec::Job> = "Job",
-        pub namespace: Text = "Namespace",
-        pub region: Text = "Region",
+        pub namespace: SharedStr = "Namespace",
+        pub region: SharedStr = "Region",
     }
 
     /// The result of validating a job.
@@ -48,15 +48,15 @@ api_struct! {
 
     /// A job to be registered.
     pub struct JobRegisterRequest {
-        pub enforce_index: bool = "EnforceIndex" [omit],
-        pub eval_priority: i64 = "EvalPriority" [omit],
+        pub enforce_index: bool = "EnforceIndex" [omit_empty],
+        pub eval_priority: i64 = "EvalPriority" [omit_empty],
         pub job: Option<spec::Job> = "Job",
-        pub job_modify_index: u64 = "JobModifyIndex" [omit],
-        pub namespace: Text = "Namespace",
-        pub policy_override: bool = "PolicyOverride" [omit],
-        pub preserve_counts: bool = "PreserveCounts" [omit],
-        pub preserve_resources: bool = "PreserveResources" [omit],
-        pub region: Text = "Region",
+        pub job_modify_index: u64 = "JobModifyIndex" [omit_empty],
+        pub namespace: SharedStr = "Namespace",
+        pub policy_override: bool = "PolicyOverride" [omit_empty],
+        pub preserve_counts: bool = "PreserveCounts" [omit_empty],
+        pub preserve_resources: bool = "PreserveResources" [omit_empty],
+        pub region: SharedStr = "Region",
         pub submission: Option<JobSubmission> = "Submission",
     }
 
@@ -79,18 +79,18 @@ api_struct! {
     pub struct JobPlanRequest {
         pub diff: bool = "Diff",
         pub job: Option<spec::Job> = "Job",
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub policy_override: bool = "PolicyOverride",
-        pub preserve_counts: bool = "PreserveCounts" [omit],
-        pub preserve_resources: bool = "PreserveResources" [omit],
-        pub region: Text = "Region",
+        pub preserve_counts: bool = "PreserveCounts" [omit_empty],
+        pub preserve_resources: bool = "PreserveResources" [omit_empty],
+        pub region: SharedStr = "Region",
     }
 
     /// The result of a dry run.
     pub struct JobPlanResponse {
         pub annotations: Option<PlanAnnotations> = "Annotations",
         pub created_evals: Vec<Evaluation> = "CreatedEvals",
-        pub dependencies: Vec<DependencyStatus> = "Dependencies" [omit],
+        pub dependencies: Vec<DependencyStatus> = "Dependencies" [omit_empty],
         pub diff: Option<JobDiff> = "Diff",
         pub failed_tg_allocs: BTreeMap<String, Arc<AllocationMetric>> = "FailedTGAllocs",
         pub job_modify_index: u64 = "JobModifyIndex",
@@ -103,16 +103,16 @@ api_struct! {
         pub enforce_prior_version: Option<u64> = "EnforcePriorVersion",
         pub job_id: String = "JobID",
         pub job_version: u64 = "JobVersion",
-        pub namespace: Text = "Namespace",
-        pub region: Text = "Region",
+        pub namespace: SharedStr = "Namespace",
+        pub region: SharedStr = "Region",
     }
 
     /// Marks a version as stable.
     pub struct JobStabilityRequest {
         pub job_id: String = "JobID",
         pub job_version: u64 = "JobVersion",
-        pub namespace: Text = "Namespace",
-        pub region: Text = "Region",
+        pub namespace: SharedStr = "Namespace",
+        pub region: SharedStr = "Region",
         pub stable: bool = "Stable",
     }
 
@@ -125,8 +125,8 @@ api_struct! {
     pub struct JobEvaluateRequest {
         pub eval_options: EvalOptions = "EvalOptions",
         pub job_id: String = "JobID",
-        pub namespace: Text = "Namespace",
-        pub region: Text = "Region",
+        pub namespace: SharedStr = "Namespace",
+        pub region: SharedStr = "Region",
     }
 
     /// Options for re-evaluating a job.
@@ -144,8 +144,8 @@ api_struct! {
     pub struct TagVersionRequest {
         pub description: String = "Description",
         pub latest: bool = "Latest",
-        pub namespace: Text = "Namespace",
-        pub region: Text = "Region",
+        pub namespace: SharedStr = "Namespace",
+        pub region: SharedStr = "Region",
         pub version: u64 = "Version",
     }
 
@@ -177,8 +177,8 @@ api_struct! {
         pub args: Vec<String> = "Args",
         pub command: String = "Command",
         pub name: String = "Name",
-        pub task_group_name: Text = "TaskGroupName",
-        pub task_name: Text = "TaskName",
+        pub task_group_name: SharedStr = "TaskGroupName",
+        pub task_name: SharedStr = "TaskName",
     }
 
     /// A request for the statuses of specific jobs.
@@ -200,9 +200,9 @@ api_struct! {
         pub job_modify_index: u64 = "JobModifyIndex",
         pub message: String = "Message",
         pub meta: Map<String, Value> = "Meta",
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub policy_override: bool = "PolicyOverride",
-        pub region: Text = "Region",
+        pub region: SharedStr = "Region",
         pub target: BTreeMap<String, String> = "Target",
     }
 
@@ -304,8 +304,8 @@ api_struct! {
     pub struct EvalDeleteRequest {
         pub eval_ids: Vec<String> = "EvalIDs",
         pub filter: String = "Filter",
-        pub namespace: Text = "Namespace",
-        pub region: Text = "Region",
+        pub namespace: SharedStr = "Namespace",
+        pub region: SharedStr = "Region",
     }
 
     /// The number of evaluations deleted.
@@ -322,35 +322,35 @@ api_struct! {
     pub struct SearchRequest {
         pub context: String = "Context",
         /// The namespace to search, unless the query parameter sets it.
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub prefix: String = "Prefix",
     }
 
     /// The results of a prefix search.
     pub struct SearchResponse {
         /// The matching IDs per context, with Go's `null` for none.
-        pub matches: BTreeMap<String, Option<Vec<String>>> = "Matches" [empty],
-        pub truncations: BTreeMap<String, bool> = "Truncations" [empty],
+        pub matches: BTreeMap<String, Option<Vec<String>>> = "Matches" [never_null],
+        pub truncations: BTreeMap<String, bool> = "Truncations" [never_null],
     }
 
     /// A search for names by substring.
     pub struct FuzzySearchRequest {
         pub context: String = "Context",
         /// The namespace to search, unless the query parameter sets it.
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub text: String = "Text",
     }
 
     /// A match, with the path of its parent objects.
     pub struct FuzzyMatch {
         pub id: String = "ID",
-        pub scope: Vec<String> = "Scope" [omit],
+        pub scope: Vec<String> = "Scope" [omit_empty],
     }
 
     /// The results of a fuzzy search.
     pub struct FuzzySearchResponse {
-        pub matches: BTreeMap<String, Vec<FuzzyMatch>> = "Matches" [empty],
-        pub truncations: BTreeMap<String, bool> = "Truncations" [empty],
+        pub matches: BTreeMap<String, Vec<FuzzyMatch>> = "Matches" [never_null],
+        pub truncations: BTreeMap<String, bool> = "Truncations" [never_null],
     }
 
     /// A request to pause or resume a deployment.

@@ -4,7 +4,7 @@ use crate::api_struct;
 use crate::group::Affinity;
 use crate::small_map::SmallMap;
 use crate::spec::{CNIConfig, Constraint, DNSConfig, NUMAResource, TaskLifecycle};
-use crate::value::Text;
+use crate::value::SharedStr;
 
 /// The highest port number.
 pub const MAX_PORT: i64 = 65_535;
@@ -36,32 +36,32 @@ api_struct! {
 
     /// A requested or allocated network of a group or task.
     pub struct NetworkResource {
-        pub cidr: String = "CIDR" [omit],
-        pub cni: Option<CNIConfig> = "CNI" [omit],
-        pub dns: Option<DNSConfig> = "DNS" [omit],
-        pub device: String = "Device" [omit],
-        pub dynamic_ports: Vec<Port> = "DynamicPorts" [omit],
-        pub hostname: String = "Hostname" [omit],
-        pub ip: String = "IP" [omit],
-        pub mbits: i64 = "MBits" [omit],
-        pub mode: String = "Mode" [omit],
-        pub reserved_ports: Vec<Port> = "ReservedPorts" [omit],
+        pub cidr: String = "CIDR" [omit_empty],
+        pub cni: Option<CNIConfig> = "CNI" [omit_empty],
+        pub dns: Option<DNSConfig> = "DNS" [omit_empty],
+        pub device: String = "Device" [omit_empty],
+        pub dynamic_ports: Vec<Port> = "DynamicPorts" [omit_empty],
+        pub hostname: String = "Hostname" [omit_empty],
+        pub ip: String = "IP" [omit_empty],
+        pub mbits: i64 = "MBits" [omit_empty],
+        pub mode: String = "Mode" [omit_empty],
+        pub reserved_ports: Vec<Port> = "ReservedPorts" [omit_empty],
     }
 
     /// A requested port.
     pub struct Port {
-        pub host_network: String = "HostNetwork" [omit],
-        pub ignore_collision: bool = "IgnoreCollision" [omit],
-        pub label: String = "Label" [omit],
-        pub to: i64 = "To" [omit],
-        pub value: i64 = "Value" [omit],
+        pub host_network: String = "HostNetwork" [omit_empty],
+        pub ignore_collision: bool = "IgnoreCollision" [omit_empty],
+        pub label: String = "Label" [omit_empty],
+        pub to: i64 = "To" [omit_empty],
+        pub value: i64 = "Value" [omit_empty],
     }
 
     /// The resources that an allocation holds on its node.
     pub struct AllocatedResources {
         pub shared: AllocatedSharedResources = "Shared",
-        pub task_lifecycles: SmallMap<Text, Option<TaskLifecycle>> = "TaskLifecycles",
-        pub tasks: SmallMap<Text, AllocatedTaskResources> = "Tasks",
+        pub task_lifecycles: SmallMap<SharedStr, Option<TaskLifecycle>> = "TaskLifecycles",
+        pub tasks: SmallMap<SharedStr, AllocatedTaskResources> = "Tasks",
     }
 
     /// The resources of one task.
@@ -81,9 +81,9 @@ api_struct! {
 
     /// An assigned port.
     pub struct PortMapping {
-        pub host_ip: Text = "HostIP",
-        pub label: Text = "Label",
-        pub to: i64 = "To" [omit],
+        pub host_ip: SharedStr = "HostIP",
+        pub label: SharedStr = "Label",
+        pub to: i64 = "To" [omit_empty],
         pub value: i64 = "Value",
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::api_struct;
 use crate::spec::{ConsulConnect, ServiceWeights, WorkloadIdentity};
-use crate::value::{Duration, Text};
+use crate::value::{Duration, SharedStr};
 
 api_struct! {
     /// A service that a group or task offers.
@@ -21,7 +21,7 @@ api_struct! {
         pub kind: String = "Kind",
         pub meta: BTreeMap<String, String> = "Meta",
         pub name: String = "Name",
-        pub namespace: Text = "Namespace",
+        pub namespace: SharedStr = "Namespace",
         pub on_update: String = "OnUpdate",
         pub port_label: String = "PortLabel",
         pub provider: String = "Provider",
@@ -34,7 +34,7 @@ api_struct! {
     /// A health check of a service.
     pub struct ServiceCheck {
         pub address_mode: String = "AddressMode",
-        pub advertise: String = "Advertise" [omit],
+        pub advertise: String = "Advertise" [omit_empty],
         pub args: Vec<String> = "Args",
         pub body: String = "Body",
         pub check_restart: Option<CheckRestart> = "CheckRestart",

@@ -11,7 +11,7 @@ use crate::deployment::Deployment;
 use crate::enums::{ClientStatus, DeploymentStatus, DesiredStatus};
 use crate::metric::AllocationMetric;
 use crate::resources::AllocatedResources;
-use crate::value::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
+use crate::value::{AllocationId, DeploymentId, EvaluationId, NodeId, SharedStr};
 
 api_struct! {
     /// The scheduler's changes for one evaluation of one job.
@@ -20,8 +20,8 @@ api_struct! {
         pub priority: i64 = "Priority",
         /// All placements or none.
         pub all_at_once: bool = "AllAtOnce",
-        pub namespace: Text = "Namespace",
-        pub job_id: Text = "JobID",
+        pub namespace: SharedStr = "Namespace",
+        pub job_id: SharedStr = "JobID",
         /// The job version to place. The placements are dropped if the job has changed since.
         pub job_version: u64 = "JobVersion",
         /// Distinguishes the job from a later one with the same ID.
@@ -39,12 +39,12 @@ api_struct! {
 
     /// Placements of one group that share resources and metrics.
     pub struct PlacementBatch {
-        pub task_group: Text = "TaskGroup",
+        pub task_group: SharedStr = "TaskGroup",
         pub resources: Arc<AllocatedResources> = "Resources",
         pub metrics: Option<Arc<AllocationMetric>> = "Metrics",
         pub placements: Vec<Placement> = "Placements",
         /// An earlier version of the job to place, while canaries await promotion.
-        pub job_version: Option<u64> = "JobVersion" [omit],
+        pub job_version: Option<u64> = "JobVersion" [omit_empty],
     }
 
     /// One new allocation.
@@ -81,7 +81,7 @@ api_struct! {
         pub id: AllocationId = "ID",
         /// `run` leaves the desired status as it is (unknown allocations, follow-ups).
         pub desired_status: DesiredStatus = "DesiredStatus",
-        pub desired_description: Text = "DesiredDescription",
+        pub desired_description: SharedStr = "DesiredDescription",
         /// The client status to set on the client's behalf: `lost`, `unknown`, or `running` after a reconnect.
         pub client_status: Option<ClientStatus> = "ClientStatus",
         /// Its follow-up evaluation.
@@ -100,7 +100,7 @@ api_struct! {
     pub struct DeploymentStatusUpdate {
         pub deployment_id: DeploymentId = "DeploymentID",
         pub status: DeploymentStatus = "Status",
-        pub description: Text = "StatusDescription",
+        pub description: SharedStr = "StatusDescription",
     }
 
     /// The result of applying a plan.

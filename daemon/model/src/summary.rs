@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use crate::api_struct;
-use crate::value::Text;
+use crate::value::SharedStr;
 
 api_struct! {
     /// Counts per group of a job.
     pub struct JobSummary {
         pub children: Option<JobChildrenSummary> = "Children",
         pub create_index: u64 = "CreateIndex",
-        pub job_id: Text = "JobID",
+        pub job_id: SharedStr = "JobID",
         pub modify_index: u64 = "ModifyIndex",
-        pub namespace: Text = "Namespace",
-        pub summary: BTreeMap<Text, TaskGroupSummary> = "Summary",
+        pub namespace: SharedStr = "Namespace",
+        pub summary: BTreeMap<SharedStr, TaskGroupSummary> = "Summary",
     }
 
     /// Counts of a job's children.

@@ -12,7 +12,7 @@ use crate::spec::{
     Action, Constraint, Consul, DispatchPayloadConfig, Secret, TaskCSIPluginConfig, TaskLifecycle, TaskSchedule,
     WaitConfig, WorkloadIdentity,
 };
-use crate::value::{Duration, Text};
+use crate::value::{Duration, SharedStr};
 
 /// The names under which jobs can select the container driver.
 pub const CONTAINER_DRIVERS: [&str; 3] = ["docker", "oci", "podman"];
@@ -39,7 +39,7 @@ api_struct! {
         pub lifecycle: Option<TaskLifecycle> = "Lifecycle",
         pub log_config: LogConfig = "LogConfig",
         pub meta: BTreeMap<String, String> = "Meta",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         pub resources: Resources = "Resources",
         pub restart_policy: Option<RestartPolicy> = "RestartPolicy",
         pub scaling_policies: Vec<ScalingPolicy> = "ScalingPolicies",
@@ -79,7 +79,7 @@ api_struct! {
         pub dest_path: String = "DestPath",
         pub embedded_tmpl: String = "EmbeddedTmpl",
         /// Not in Nomad: `go` or `tera`. Empty means tera for a source that ends in `.tera`, and Go otherwise.
-        pub engine: String = "Engine" [omit],
+        pub engine: String = "Engine" [omit_empty],
         pub envvars: bool = "Envvars",
         pub err_missing_key: bool = "ErrMissingKey",
         pub gid: Option<i64> = "Gid",

@@ -10,7 +10,7 @@ use crate::api_struct;
 use crate::enums::{TaskEventKind, TaskStatus};
 use crate::field::{EmptyString, Field};
 use crate::small_map::SmallMap;
-use crate::value::{Duration, Text, Time};
+use crate::value::{Duration, SharedStr, Time};
 
 api_struct! {
     /// The state of a task, with its last ten events.
@@ -30,35 +30,35 @@ api_struct! {
     pub struct StoredTaskEvent {
         pub kind: TaskEventKind = "Type",
         pub time: Time = "Time",
-        pub details: SmallMap<Text, Text> = "Details",
+        pub details: SmallMap<SharedStr, SharedStr> = "Details",
     }
 
     /// The API's form of an event, with the fields that old clients read.
     pub struct TaskEventView {
-        pub details: SmallMap<Text, Text> = "Details" [empty],
+        pub details: SmallMap<SharedStr, SharedStr> = "Details" [never_null],
         pub disk_limit: i64 = "DiskLimit",
         pub display_message: String = "DisplayMessage",
-        pub download_error: Text = "DownloadError",
-        pub driver_error: Text = "DriverError",
-        pub driver_message: Text = "DriverMessage",
+        pub download_error: SharedStr = "DownloadError",
+        pub driver_error: SharedStr = "DriverError",
+        pub driver_message: SharedStr = "DriverMessage",
         pub exit_code: i64 = "ExitCode",
-        pub failed_sibling: Text = "FailedSibling",
+        pub failed_sibling: SharedStr = "FailedSibling",
         pub fails_task: bool = "FailsTask",
-        pub generic_source: Text = "GenericSource",
-        pub kill_error: Text = "KillError",
-        pub kill_reason: Text = "KillReason",
+        pub generic_source: SharedStr = "GenericSource",
+        pub kill_error: SharedStr = "KillError",
+        pub kill_reason: SharedStr = "KillReason",
         pub kill_timeout: Duration = "KillTimeout",
-        pub message: Text = "Message",
-        pub restart_reason: Text = "RestartReason",
-        pub setup_error: Text = "SetupError",
+        pub message: SharedStr = "Message",
+        pub restart_reason: SharedStr = "RestartReason",
+        pub setup_error: SharedStr = "SetupError",
         pub signal: i64 = "Signal",
         pub start_delay: i64 = "StartDelay",
-        pub task_signal: Text = "TaskSignal",
-        pub task_signal_reason: Text = "TaskSignalReason",
+        pub task_signal: SharedStr = "TaskSignal",
+        pub task_signal_reason: SharedStr = "TaskSignalReason",
         pub time: i64 = "Time",
         pub kind: TaskEventKind = "Type",
-        pub validation_error: Text = "ValidationError",
-        pub vault_error: Text = "VaultError",
+        pub validation_error: SharedStr = "ValidationError",
+        pub vault_error: SharedStr = "VaultError",
     }
 }
 
@@ -69,7 +69,7 @@ pub struct TaskEvent {
     pub kind: TaskEventKind,
     /// When it occurred.
     pub time: Time,
-    details: Option<Box<SmallMap<Text, Text>>>,
+    details: Option<Box<SmallMap<SharedStr, SharedStr>>>,
 }
 
 /// The keys of `TaskEvent::details`, as Nomad names them.
@@ -126,16 +126,16 @@ impl TaskEvent {
     pub fn with_detail(mut self, key: &str, value: impl ToString) -> Self {
         let value = value.to_string();
         if !value.is_empty() {
-            self.details.get_or_insert_default().insert(Text::from(key), Text::from(value));
+            self.details.get_or_insert_default().insert(SharedStr::from(key), SharedStr::from(value));
         }
         self
     }
     /// A detail, or "".
     pub fn detail(&self, key: &str) -> &str {
-        self.details.as_ref().and_then(|details| details.get(key)).map_or("", Text::as_str)
+        self.details.as_ref().and_then(|details| details.get(key)).map_or("", SharedStr::as_str)
     }
     /// All details.
-    pub fn details(&self) -> impl Iterator<Item = (&Text, &Text)> {
+    pub fn details(&self) -> impl Iterator<Item = (&SharedStr, &SharedStr)> {
         self.details.iter().flat_map(|details| details.iter())
     }
     fn numeric_detail(&self, key: &str) -> i64 {
@@ -208,7 +208,7 @@ impl TaskEvent {
     }
 
     fn to_view(&self) -> TaskEventView {
-        let text = |key: &str| Text::from(self.detail(key));
+        let text = |key: &str| SharedStr::from(self.detail(key));
         TaskEventView {
             details: self.details.as_deref().cloned().unwrap_or_default(),
             disk_limit: 0,
@@ -219,7 +219,7 @@ impl TaskEvent {
             exit_code: self.numeric_detail(detail::EXIT_CODE),
             failed_sibling: text(detail::FAILED_SIBLING),
             fails_task: self.detail(detail::FAILS_TASK) == "true",
-            generic_source: Text::default(),
+            generic_source: SharedStr::default(),
             kill_error: text(detail::KILL_ERROR),
             kill_reason: text(detail::KILL_REASON),
             kill_timeout: Duration(self.numeric_detail(detail::KILL_TIMEOUT)),
@@ -233,7 +233,7 @@ impl TaskEvent {
             time: self.time.unix_nanos(),
             kind: self.kind,
             validation_error: text(detail::VALIDATION_ERROR),
-            vault_error: Text::default(),
+            vault_error: SharedStr::default(),
         }
     }
 }

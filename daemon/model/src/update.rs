@@ -11,13 +11,13 @@ use crate::resources::{NetworkResource, Resources};
 use crate::service::Service;
 use crate::spec::{Consul, ConsulConnect};
 use crate::task::{CONTAINER_DRIVERS, Task};
-use crate::value::Text;
+use crate::value::SharedStr;
 
 /// The first difference found that makes an update destructive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The task in which it was found; `None` for the group itself.
-    pub task: Option<Text>,
+    pub task: Option<SharedStr>,
     /// The setting that differs, as a job file names it: `driver`, `env`, `network`.
     pub setting: &'static str,
 }
@@ -63,7 +63,7 @@ pub fn tasks_updated(old: &Job, new: &Job, group: &str) -> Option<Difference> {
     if old_group.restart_policy.render_templates != new_group.restart_policy.render_templates {
         return group_difference("restart.render_templates");
     }
-    let new_tasks: BTreeMap<&Text, &Task> = new_group.tasks.iter().map(|task| (&task.name, task)).collect();
+    let new_tasks: BTreeMap<&SharedStr, &Task> = new_group.tasks.iter().map(|task| (&task.name, task)).collect();
     old_group.tasks.iter().find_map(|task| {
         let setting = match new_tasks.get(&task.name) {
             Some(new_task) => task_updated(task, new_task, (old, old_group), (new, new_group)),

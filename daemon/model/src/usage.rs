@@ -70,14 +70,14 @@ api_struct! {
 
     /// One statistic.
     pub struct StatValue {
-        pub bool_val: Option<bool> = "BoolVal" [omit],
-        pub desc: String = "Desc" [omit],
-        pub float_denominator_val: Option<f64> = "FloatDenominatorVal" [omit],
-        pub float_numerator_val: Option<f64> = "FloatNumeratorVal" [omit],
-        pub int_denominator_val: Option<i64> = "IntDenominatorVal" [omit],
-        pub int_numerator_val: Option<i64> = "IntNumeratorVal" [omit],
-        pub string_val: Option<String> = "StringVal" [omit],
-        pub unit: String = "Unit" [omit],
+        pub bool_val: Option<bool> = "BoolVal" [omit_empty],
+        pub desc: String = "Desc" [omit_empty],
+        pub float_denominator_val: Option<f64> = "FloatDenominatorVal" [omit_empty],
+        pub float_numerator_val: Option<f64> = "FloatNumeratorVal" [omit_empty],
+        pub int_denominator_val: Option<i64> = "IntDenominatorVal" [omit_empty],
+        pub int_numerator_val: Option<i64> = "IntNumeratorVal" [omit_empty],
+        pub string_val: Option<String> = "StringVal" [omit_empty],
+        pub unit: String = "Unit" [omit_empty],
     }
 
     /// Memory of a task, in bytes.
@@ -127,7 +127,7 @@ api_struct! {
 
     /// A file in an allocation's directory.
     pub struct AllocFileInfo {
-        pub content_type: String = "ContentType" [omit],
+        pub content_type: String = "ContentType" [omit_empty],
         pub file_mode: String = "FileMode",
         pub is_dir: bool = "IsDir",
         pub mod_time: Time = "ModTime",
@@ -137,10 +137,10 @@ api_struct! {
 
     /// A chunk of a streamed file.
     pub struct StreamFrame {
-        pub data: Bytes = "Data" [omit],
-        pub file: String = "File" [omit],
-        pub file_event: String = "FileEvent" [omit],
-        pub offset: i64 = "Offset" [omit],
+        pub data: Bytes = "Data" [omit_empty],
+        pub file: String = "File" [omit_empty],
+        pub file_event: String = "FileEvent" [omit_empty],
+        pub offset: i64 = "Offset" [omit_empty],
     }
 
     /// A line of a task's output from the host's journal.
@@ -151,7 +151,7 @@ api_struct! {
         pub kind: String = "Type",
         pub text: String = "Text",
         /// The number of lines that were dropped by rate limiting. They are only in the log files.
-        pub missing: u64 = "Missing" [omit],
+        pub missing: u64 = "Missing" [omit_empty],
     }
 
     /// The result of a check.

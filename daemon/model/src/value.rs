@@ -11,92 +11,96 @@ use serde::ser::{Serialize, Serializer};
 
 use crate::field::Field;
 
+mod duration_string;
 mod id;
-mod text_duration;
 mod time;
 
+pub use duration_string::DurationString;
 pub use id::{AllocationId, DeploymentId, EvaluationId, InvalidId, KeyId, NodeId, ObjectId};
-pub use text_duration::TextDuration;
 pub use time::{Duration, InvalidDuration, Time};
 
 /// An immutable, reference-counted string. Cloning is cheap, so a million allocations can share one job ID.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Text(Arc<str>);
+pub struct SharedStr(Arc<str>);
 
-impl Default for Text {
+/// The former name of [`SharedStr`], for users of `nomadd-api`.
+#[deprecated(note = "renamed to `SharedStr`")]
+pub type Text = SharedStr;
+
+impl Default for SharedStr {
     fn default() -> Self {
-        thread_local!(static EMPTY: Text = Text(Arc::from("")));
-        EMPTY.with(Text::clone)
+        thread_local!(static EMPTY: SharedStr = SharedStr(Arc::from("")));
+        EMPTY.with(SharedStr::clone)
     }
 }
-impl Text {
+impl SharedStr {
     /// The string as a slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
-impl Deref for Text {
+impl Deref for SharedStr {
     type Target = str;
     fn deref(&self) -> &str {
         &self.0
     }
 }
-impl Borrow<str> for Text {
+impl Borrow<str> for SharedStr {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
-impl AsRef<str> for Text {
+impl AsRef<str> for SharedStr {
     fn as_ref(&self) -> &str {
         &self.0
     }
 }
-impl From<&str> for Text {
+impl From<&str> for SharedStr {
     fn from(text: &str) -> Self {
         if text.is_empty() { Self::default() } else { Self(Arc::from(text)) }
     }
 }
-impl From<String> for Text {
+impl From<String> for SharedStr {
     fn from(text: String) -> Self {
         Self::from(text.as_str())
     }
 }
-impl From<&String> for Text {
+impl From<&String> for SharedStr {
     fn from(text: &String) -> Self {
         Self::from(text.as_str())
     }
 }
-impl PartialEq<str> for Text {
+impl PartialEq<str> for SharedStr {
     fn eq(&self, other: &str) -> bool {
         &*self.0 == other
     }
 }
-impl PartialEq<&str> for Text {
+impl PartialEq<&str> for SharedStr {
     fn eq(&self, other: &&str) -> bool {
         &*self.0 == *other
     }
 }
-impl fmt::Debug for Text {
+impl fmt::Debug for SharedStr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&*self.0, f)
     }
 }
-impl fmt::Display for Text {
+impl fmt::Display for SharedStr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.0)
     }
 }
-impl Serialize for Text {
+impl Serialize for SharedStr {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
     }
 }
-impl<'de> Deserialize<'de> for Text {
+impl<'de> Deserialize<'de> for SharedStr {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         crate::field::parse_str(deserializer, |text| Ok::<_, std::convert::Infallible>(Self::from(text)))
     }
 }
-impl Field for Text {
+impl Field for SharedStr {
     fn is_zero(&self) -> bool {
         self.0.is_empty()
     }

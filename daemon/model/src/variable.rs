@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 use crate::agent::RootKeyMeta;
 use crate::api_struct;
 use crate::field::Field;
-use crate::value::{Bytes, Text};
+use crate::value::{Bytes, SharedStr};
 
 /// The maximum total size of a variable's keys and values, in bytes.
 pub const MAX_VARIABLE_BYTES: usize = 64 << 10;
@@ -48,22 +48,22 @@ api_struct! {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
         pub items: SecretMap = "Items",
-        pub lock: Option<VariableLock> = "Lock" [omit],
+        pub lock: Option<VariableLock> = "Lock" [omit_empty],
         pub modify_index: u64 = "ModifyIndex",
         pub modify_time: i64 = "ModifyTime",
-        pub namespace: Text = "Namespace",
-        pub path: Text = "Path",
+        pub namespace: SharedStr = "Namespace",
+        pub path: SharedStr = "Path",
     }
 
     /// A variable without its items.
     pub struct VariableMetadata {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
-        pub lock: Option<VariableLock> = "Lock" [omit],
+        pub lock: Option<VariableLock> = "Lock" [omit_empty],
         pub modify_index: u64 = "ModifyIndex",
         pub modify_time: i64 = "ModifyTime",
-        pub namespace: Text = "Namespace",
-        pub path: Text = "Path",
+        pub namespace: SharedStr = "Namespace",
+        pub path: SharedStr = "Path",
     }
 
     /// The lock on a variable. Its durations are Go's text, such as `15s`.

@@ -18,9 +18,9 @@ use crate::variable::SecretMap;
 api_struct! {
     /// A host volume.
     pub struct HostVolume {
-        pub allocations: Vec<AllocationListStub> = "Allocations" [omit],
+        pub allocations: Vec<AllocationListStub> = "Allocations" [omit_empty],
         pub capacity_bytes: i64 = "CapacityBytes",
-        pub constraints: Vec<Constraint> = "Constraints" [omit],
+        pub constraints: Vec<Constraint> = "Constraints" [omit_empty],
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
         pub host_path: String = "HostPath",
@@ -31,7 +31,7 @@ api_struct! {
         pub namespace: String = "Namespace",
         pub node_id: String = "NodeID",
         pub node_pool: String = "NodePool",
-        pub parameters: BTreeMap<String, String> = "Parameters" [omit],
+        pub parameters: BTreeMap<String, String> = "Parameters" [omit_empty],
         pub plugin_id: String = "PluginID",
         pub requested_capabilities: Vec<HostVolumeCapability> = "RequestedCapabilities",
         pub requested_capacity_max_bytes: i64 = "RequestedCapacityMaxBytes",
@@ -68,7 +68,7 @@ api_struct! {
         pub attachment_mode: String = "AttachmentMode",
         pub capacity: i64 = "Capacity",
         /// Not in Nomad: every claim with the step that its release has reached.
-        pub claims: Vec<CSIClaimStatus> = "Claims" [omit],
+        pub claims: Vec<CSIClaimStatus> = "Claims" [omit_empty],
         pub clone_id: String = "CloneID",
         pub context: BTreeMap<String, String> = "Context",
         pub controller_required: bool = "ControllerRequired",
@@ -78,7 +78,7 @@ api_struct! {
         pub create_time: i64 = "CreateTime",
         pub external_id: String = "ExternalID",
         /// Not in Nomad: how long after its node went down a claim is released without confirmation; 0 means never.
-        pub force_detach_after: Duration = "ForceDetachAfter" [omit],
+        pub force_detach_after: Duration = "ForceDetachAfter" [omit_empty],
         pub id: String = "ID",
         pub modify_index: u64 = "ModifyIndex",
         pub modify_time: i64 = "ModifyTime",
@@ -92,7 +92,7 @@ api_struct! {
         pub provider: String = "Provider",
         pub provider_version: String = "ProviderVersion",
         /// The keys are allocation IDs; the values are `null`, as in Nomad.
-        pub read_allocs: BTreeMap<String, Option<AllocationListStub>> = "ReadAllocs" [empty],
+        pub read_allocs: BTreeMap<String, Option<AllocationListStub>> = "ReadAllocs" [never_null],
         pub requested_capabilities: Vec<CSIVolumeCapability> = "RequestedCapabilities",
         pub requested_capacity_max: i64 = "RequestedCapacityMax",
         pub requested_capacity_min: i64 = "RequestedCapacityMin",
@@ -103,7 +103,7 @@ api_struct! {
         pub secrets: SecretMap = "Secrets",
         pub snapshot_id: String = "SnapshotID",
         pub topologies: Vec<CSITopology> = "Topologies",
-        pub write_allocs: BTreeMap<String, Option<AllocationListStub>> = "WriteAllocs" [empty],
+        pub write_allocs: BTreeMap<String, Option<AllocationListStub>> = "WriteAllocs" [never_null],
     }
 
     /// An access mode and attachment mode of a CSI volume.

@@ -10,39 +10,39 @@ use crate::catalog::{CatalogNode, ServiceInstance};
 use crate::field::Field;
 use crate::kv::KvEntry;
 use crate::registration::ServiceRegistrationStub;
-use crate::value::{AllocationId, Duration, NodeId, Text};
+use crate::value::{AllocationId, Duration, NodeId, SharedStr};
 use crate::variable::{Redacted, Variable, VariableMetadata};
 
 /// The key of a subscription. Each variant names the fields of [`DataValue`] that it fills.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DataKey {
     /// `instances` of provider consul in all namespaces, and their `nodes`. The name is in lower case.
-    ConsulService { name: Text },
+    ConsulService { name: SharedStr },
     /// `services` of provider consul.
     ConsulServices,
     /// All `instances` of provider consul, and all `nodes`.
     ConsulCatalog,
     /// `instances` of provider nomad, and their `nodes`.
-    NomadService { namespace: Text, name: Text },
+    NomadService { namespace: SharedStr, name: SharedStr },
     /// `services` of provider nomad.
-    NomadServices { namespace: Text },
+    NomadServices { namespace: SharedStr },
     /// All `nodes`.
     #[default]
     Nodes,
     /// The node of this name or ID in `nodes`, and its `instances` of provider consul.
-    Node { name: Text },
+    Node { name: SharedStr },
     /// `variable`, if it exists.
-    Variable { namespace: Text, path: Text },
+    Variable { namespace: SharedStr, path: SharedStr },
     /// `variables` whose path starts with the prefix.
-    Variables { namespace: Text, prefix: Text },
+    Variables { namespace: SharedStr, prefix: SharedStr },
     /// The KV entry in `entries`, if it exists.
-    Kv { key: Text },
+    Kv { key: SharedStr },
     /// The KV `entries` whose key starts with the prefix, in order.
-    KvTree { prefix: Text },
+    KvTree { prefix: SharedStr },
     /// The `grant` of a token's secret or of a workload identity; an empty secret is the anonymous token.
     Token { secret: Redacted<String> },
     /// The `grant` of a task. With an empty task name, that of its group.
-    Workload { allocation: AllocationId, task: Text },
+    Workload { allocation: AllocationId, task: SharedStr },
 }
 
 impl Field for DataKey {

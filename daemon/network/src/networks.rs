@@ -335,7 +335,7 @@ impl Networks {
             self.allow_bridge_traffic().await;
         }
         let Some(configuration) = record.configuration.clone() else { return Ok(()) };
-        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.random, 1.0);
         for attempt in 1.. {
             let error = match self.run_add(record, &configuration).await {
                 Ok(result) => match cni_result::parse(&result) {

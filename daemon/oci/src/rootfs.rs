@@ -30,12 +30,12 @@ pub struct Rootfs {
     /// The directory that becomes `/`.
     pub path: PathBuf,
     /// How the layers were combined.
-    pub layering: Layering,
+    pub layering: LayerMode,
 }
 
 /// The method of combining layers into a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Layering {
+pub enum LayerMode {
     /// An overlayfs mount.
     Overlay,
     /// A copy of the layers.
@@ -126,14 +126,14 @@ pub fn create(
     id: &str,
     image: &Image,
     helper: &Path,
-    layering: Layering,
+    layering: LayerMode,
 ) -> Result<Rootfs, RootfsError> {
     release(store, id)?;
     // A partial root would keep the image in use. If the cleanup fails, the next agent start repeats it.
     assemble(&rootfs_directory(store, id)?, image, helper, layering).inspect_err(|_| drop(release(store, id)))
 }
 
-fn assemble(directory: &Path, image: &Image, helper: &Path, layering: Layering) -> Result<Rootfs, RootfsError> {
+fn assemble(directory: &Path, image: &Image, helper: &Path, layering: LayerMode) -> Result<Rootfs, RootfsError> {
     let create_directory = |path: &Path, mode| {
         let created = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
         created.map_err(io_error("create", path))
@@ -148,18 +148,18 @@ fn assemble(directory: &Path, image: &Image, helper: &Path, layering: Layering) 
         create_directory(&subpath(name), 0o755)?;
     }
     let overlay_error = match layering {
-        Layering::Overlay => match mount_overlay(image, &subpath("upper"), &subpath("work"), &subpath("root")) {
-            Ok(()) => return Ok(Rootfs { path: subpath("root"), layering: Layering::Overlay }),
+        LayerMode::Overlay => match mount_overlay(image, &subpath("upper"), &subpath("work"), &subpath("root")) {
+            Ok(()) => return Ok(Rootfs { path: subpath("root"), layering: LayerMode::Overlay }),
             Err(error) => error,
         },
-        Layering::Copy => io::Error::other("it was not tried"),
+        LayerMode::Copy => io::Error::other("it was not tried"),
     };
-    if layering == Layering::Overlay {
+    if layering == LayerMode::Overlay {
         tracing::warn!(error = %overlay_error, "cannot mount an image's layers with overlayfs; copying them instead");
     }
     let to = subpath("root");
     match copy_layers(image, helper, &to) {
-        Ok(()) => Ok(Rootfs { path: to, layering: Layering::Copy }),
+        Ok(()) => Ok(Rootfs { path: to, layering: LayerMode::Copy }),
         Err(copy_error) => Err(RootfsError::Layers { overlay_error, copy_error }),
     }
 }
@@ -282,7 +282,7 @@ mod tests {
         let id = "a".repeat(4090 - store.root().join("roots/").as_os_str().len());
         let (layers, directories, config) = (Vec::new(), Vec::new(), ImageConfig::default());
         let image = Image { manifest: Digest::compute(b""), layers, directories, config };
-        let created = create(&store, &id, &image, Path::new("nomadd-image"), Layering::Copy);
+        let created = create(&store, &id, &image, Path::new("nomadd-image"), LayerMode::Copy);
         assert!(matches!(created, Err(RootfsError::Store(_))), "{created:?}");
         assert!(list(&store).is_empty());
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::SnapshotError;
 use crate::membership::StoredServers;
-use crate::space::Size;
+use crate::space::ByteSize;
 
 const MAGIC: [u8; 7] = *b"nomaddS";
 /// The format this release writes.
@@ -156,7 +156,7 @@ impl<'a> SnapshotReader<'a> {
     }
     fn read_exact(&mut self, buf: &mut [u8]) -> Result<(), SnapshotError> {
         if self.length + buf.len() as u64 > self.max_bytes {
-            return Err(SnapshotError::TooLarge(Size(self.max_bytes)));
+            return Err(SnapshotError::TooLarge(ByteSize(self.max_bytes)));
         }
         self.inner.read_exact(buf).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -231,7 +231,7 @@ impl<'a> SnapshotReader<'a> {
         buf.truncate(length);
         self.decompressed_bytes += length as u64;
         if self.decompressed_bytes > self.max_bytes {
-            return Err(SnapshotError::TooLarge(Size(self.max_bytes)));
+            return Err(SnapshotError::TooLarge(ByteSize(self.max_bytes)));
         }
         Ok(true)
     }

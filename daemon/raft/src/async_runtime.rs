@@ -1,6 +1,6 @@
 //! The async runtime for openraft: tokio, with seeded randomness and without sub-microsecond sleeps.
 //!
-//! Random numbers come from the node's seeds (`with_seeds`), so that a simulation reproduces its elections.
+//! Random numbers come from the node's random source (`with_random_source`), so that a simulation reproduces its elections.
 //!
 //! openraft reports flushed entries at most once per microsecond and sleeps for the remainder. tokio's timer resolution
 //! is a millisecond, so under load every batch would wait 1 to 2 ms needlessly (3.7 ms instead of 0.2 ms with 16
@@ -11,19 +11,19 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use nomadd_runtime::Seeds;
+use nomadd_runtime::RandomSource;
 use openraft::type_config::async_runtime::Instant as _;
 use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 tokio::task_local! {
-    static SEEDS: Seeds;
+    static SEEDS: RandomSource;
 }
 
-/// Runs a future, and the openraft tasks that it spawns, with random numbers from `seeds`.
-pub(crate) fn with_seeds<F: Future>(seeds: Seeds, future: F) -> impl Future<Output = F::Output> {
-    SEEDS.scope(seeds, future)
+/// Runs a future, and the openraft tasks that it spawns, with random numbers from `random`.
+pub(crate) fn with_random_source<F: Future>(random: RandomSource, future: F) -> impl Future<Output = F::Output> {
+    SEEDS.scope(random, future)
 }
 
 /// Sleeps up to this long return immediately.
@@ -63,8 +63,8 @@ impl AsyncRuntime for RaftRuntime {
         T::Output: OptionalSend + 'static,
     {
         // A task inherits the seed sequence of its parent.
-        let seeds = SEEDS.try_with(Seeds::clone).unwrap_or_else(|_| Seeds::random());
-        TokioRuntime::spawn(SEEDS.scope(seeds, future))
+        let random = SEEDS.try_with(RandomSource::clone).unwrap_or_else(|_| RandomSource::from_entropy());
+        TokioRuntime::spawn(SEEDS.scope(random, future))
     }
     fn sleep(duration: Duration) -> Self::Sleep {
         RaftSleep((duration > MIN_SLEEP).then(|| Box::pin(TokioRuntime::sleep(duration))))
@@ -83,7 +83,7 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::is_panic(join_error)
     }
     fn thread_rng() -> Self::ThreadLocalRng {
-        let seed = SEEDS.try_with(Seeds::seed).unwrap_or_else(|_| Seeds::random().seed());
+        let seed = SEEDS.try_with(RandomSource::next_u64).unwrap_or_else(|_| RandomSource::from_entropy().next_u64());
         SmallRng::seed_from_u64(seed)
     }
     fn new(threads: usize) -> Self {

@@ -21,7 +21,7 @@ use crate::log::record;
 use crate::log::segments::{Change, Segments};
 use crate::membership::{Server, ServerId, StoredServers};
 use crate::restore::RestoreChunk;
-use crate::testing::Scratch;
+use crate::testing::TempDir;
 use crate::types::{Entry, LogId, Membership, Payload, Proposal, Vote, log_id};
 use crate::wire::{
     AppendHeader, AppendResponse, ControlMessage, ControlResponse, Header, RejectReason, Rejection, Reply,
@@ -98,7 +98,7 @@ fn open_segments(directory: &Path) -> (Segments, crate::log::segments::LogConten
 }
 
 fn write_log(_: &LogContent) -> Vec<u8> {
-    let scratch = Scratch::new("compat");
+    let scratch = TempDir::new("compat");
     let (mut segments, _) = open_segments(&scratch.0);
     let change = |entry: &Entry| Change::Entry(record::encode_entry(entry).unwrap());
     // The last two entries are written, truncated and written again.
@@ -122,7 +122,7 @@ fn write_log(_: &LogContent) -> Vec<u8> {
 }
 
 fn read_log(bytes: &[u8]) -> LogContent {
-    let scratch = Scratch::new("compat");
+    let scratch = TempDir::new("compat");
     std::fs::write(scratch.0.join("0000000001.log"), bytes).unwrap();
     let (_, contents) = open_segments(&scratch.0);
     assert_eq!(contents.torn_bytes, 0);
@@ -229,12 +229,12 @@ fn files_and_messages_of_every_release_decode() {
         "version.json",
         &[server_id(1)],
         |id| {
-            let scratch = Scratch::new("compat");
+            let scratch = TempDir::new("compat");
             drop(DataDir::open(&disk, &scratch.0, *id, LockMode::Unlocked).unwrap());
             std::fs::read(scratch.0.join("version.json")).unwrap()
         },
         |bytes| {
-            let scratch = Scratch::new("compat");
+            let scratch = TempDir::new("compat");
             std::fs::write(scratch.0.join("version.json"), bytes).unwrap();
             DataDir::open(&disk, &scratch.0, server_id(2), LockMode::Unlocked).unwrap().server_id
         },

@@ -110,7 +110,7 @@ pub struct Config {
 impl Config {
     /// The default configuration for a directory on the real disk.
     pub fn new(directory: PathBuf, server: Server, durability: Durability, runtime: Runtime) -> Self {
-        let initial_id = ServerId(nomadd_model::NodeId::from_random(runtime.seeds.id()));
+        let initial_id = ServerId(nomadd_model::NodeId::from_random(runtime.random.id()));
         let disk = Arc::new(RealDisk { durability });
         Self {
             directory,

@@ -163,11 +163,11 @@ fn lock_directory(directory: &Path) -> Result<File, OpenError> {
 mod tests {
     use super::*;
     use crate::disk::RealDisk;
-    use crate::testing::Scratch;
+    use crate::testing::TempDir;
 
     #[test]
     fn data_dir_keeps_its_id_and_rejects_a_second_process_or_another_format() {
-        let scratch = Scratch::new("data-dir");
+        let scratch = TempDir::new("data-dir");
         let disk = RealDisk::default();
         let (first, second) = (ServerId(nomadd_model::NodeId([1; 16])), ServerId(nomadd_model::NodeId([2; 16])));
         let directory = DataDir::open(&disk, &scratch.0, first, LockMode::Flock).unwrap();

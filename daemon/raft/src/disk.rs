@@ -35,7 +35,7 @@ pub enum OpenMode {
     Create,
 }
 
-/// A file system. All paths are complete, not relative to the data directory.
+/// A file system. Paths include the data directory; they are not relative to it.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates a directory and its parents, unless it exists.
     fn create_directory(&self, path: &Path) -> io::Result<()>;

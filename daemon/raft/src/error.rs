@@ -9,7 +9,7 @@ use nomadd_state::CommandSet;
 use crate::data_dir::recovery_advice;
 use crate::log::LogError;
 use crate::membership::{Server, ServerId};
-use crate::space::Size;
+use crate::space::ByteSize;
 
 /// An error opening a Raft node.
 #[derive(Debug, thiserror::Error)]
@@ -268,9 +268,9 @@ pub enum ProposeError {
         /// The data directory.
         path: PathBuf,
         /// The free space.
-        free: Size,
+        free: ByteSize,
         /// The required free space.
-        needed: Size,
+        needed: ByteSize,
     },
     /// The log cannot be written and is being reopened.
     #[error(
@@ -288,9 +288,9 @@ pub enum ProposeError {
     #[error("the command is {size}, but a log entry can hold at most {max}: split it")]
     TooLarge {
         /// Its size.
-        size: Size,
+        size: ByteSize,
         /// The limit.
-        max: Size,
+        max: ByteSize,
     },
     /// Not all servers support the command's command set (a numbered group of Raft commands) yet.
     #[error(
@@ -354,7 +354,7 @@ pub enum SnapshotError {
     Damaged(String),
     /// It is too large.
     #[error("the snapshot is larger than {0}")]
-    TooLarge(Size),
+    TooLarge(ByteSize),
     /// The tables in it cannot be read.
     #[error("the tables of the snapshot cannot be read")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),

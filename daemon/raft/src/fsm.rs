@@ -21,7 +21,7 @@ use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::restore::{ApplyError, ChunkOutcome, RestoreChunk, Spool};
 use crate::snapshots::Snapshots;
-use crate::types::{Entry, LogId, Proposal, StoredMembership, Types};
+use crate::types::{Entry, LogId, Proposal, RaftTypes, StoredMembership};
 use crate::watch::Watchers;
 
 /// How many batches of events a slow reader may be behind.
@@ -110,7 +110,7 @@ impl PublishedState {
     }
 }
 
-type ApplyItem = (Entry, Option<ApplyResponder<Types>>);
+type ApplyItem = (Entry, Option<ApplyResponder<RaftTypes>>);
 
 /// Whether anything can be subscribed to the changes of applied entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -427,12 +427,12 @@ mod tests {
     use crate::archive::SnapshotHeader;
     use crate::disk::RealDisk;
     use crate::restore;
-    use crate::testing::Scratch;
+    use crate::testing::TempDir;
     use crate::types::log_id;
 
     #[tokio::test]
     async fn events_are_collected_only_with_subscribers() {
-        let directory = Scratch::new("subscribers");
+        let directory = TempDir::new("subscribers");
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(PublishedState::new(AppliedState::default()));
@@ -452,7 +452,7 @@ mod tests {
 
     #[test]
     fn aborted_restore_does_not_block_snapshots() {
-        let directory = Scratch::new("aborted-restore");
+        let directory = TempDir::new("aborted-restore");
         let disk = Arc::new(RealDisk::default());
         let (snapshots, _) = Snapshots::open(disk, &directory.0, CommandSet::CURRENT).unwrap();
         let published = Arc::new(PublishedState::new(AppliedState::default()));

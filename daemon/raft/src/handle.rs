@@ -32,8 +32,8 @@ use crate::membership::{Configuration, Member, Server, ServerId};
 use crate::node::{NodeRequest, RaftNode};
 use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, Snapshots};
-use crate::space::{Size, SpaceMonitor, WritePriority};
-use crate::types::{Proposal, Types};
+use crate::space::{ByteSize, SpaceMonitor, WritePriority};
+use crate::types::{Proposal, RaftTypes};
 use crate::watch::Watcher;
 
 /// The bytes per in-flight permit. Each command takes at least one, so small commands are limited in number too.
@@ -62,7 +62,7 @@ struct Inner {
 
 /// A command that is durable and applied.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Committed {
+pub struct CommitResult {
     /// The index of its log entry.
     pub index: u64,
     /// The state machine's response.
@@ -144,7 +144,7 @@ impl Raft {
                     let (shared, build) = open(&config, request_receiver)?;
                     (shared, build(config))
                 };
-                let node = async_runtime::with_seeds(runtime.seeds.clone(), node.run(ready_tx));
+                let node = async_runtime::with_random_source(runtime.random.clone(), node.run(ready_tx));
                 runtime.tasks.spawn(TaskKind::Background, node);
                 let cancelled_error = |_| OpenError::Start("the Raft task was cancelled".to_owned());
                 let recovered = ready_rx.await.map_err(cancelled_error)??;
@@ -187,7 +187,7 @@ impl Raft {
     }
 
     /// Writes a command to the log. When this returns it is durable, applied, and its change published.
-    pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
+    pub async fn propose(&self, command: Command) -> Result<CommitResult, ProposeError> {
         let proposal = self.build_proposal(command)?;
         metrics::counter!("nomad.raft.apply").increment(1);
         let (started, histogram) = (std::time::Instant::now(), metrics::histogram!("nomad.raft.commitTime"));
@@ -221,7 +221,7 @@ impl Raft {
         let stored =
             encode_command(now, &command).map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
         if stored.len() as u64 > inner.limits.max_entry_bytes {
-            let (size, max) = (Size(stored.len() as u64), Size(inner.limits.max_entry_bytes));
+            let (size, max) = (ByteSize(stored.len() as u64), ByteSize(inner.limits.max_entry_bytes));
             return Err(ProposeError::TooLarge { size, max });
         }
         Ok(Proposal::new(stored.into(), now, command))
@@ -231,7 +231,7 @@ impl Raft {
     async fn submit(
         &self,
         proposal: Proposal,
-    ) -> Result<impl Future<Output = Result<Committed, ProposeError>> + use<>, ProposeError> {
+    ) -> Result<impl Future<Output = Result<CommitResult, ProposeError>> + use<>, ProposeError> {
         let inner = &self.0;
         let permits = (1 + proposal.stored.len() / PERMIT_BYTES)
             .min(inner.limits.max_in_flight_bytes / PERMIT_BYTES)
@@ -254,7 +254,7 @@ impl Raft {
             let response = shared.while_leading(response).await.ok_or(ProposeError::Uncertain)?;
             match response {
                 Ok(Ok(ClientWriteResponse { log_id, data, .. })) => {
-                    Ok(Committed { index: shared.published.to_state_index(log_id.index), response: data })
+                    Ok(CommitResult { index: shared.published.to_state_index(log_id.index), response: data })
                 }
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Ok(Err(_)) => Err(ProposeError::Uncertain),
@@ -430,13 +430,13 @@ fn stopped_error(shared: &NodeShared) -> ProposeError {
     ProposeError::Storage { reason: reason.unwrap_or_else(|| "Raft has stopped".into()) }
 }
 
-fn not_leader(forward: ForwardToLeader<Types>) -> ProposeError {
+fn not_leader(forward: ForwardToLeader<RaftTypes>) -> ProposeError {
     match forward.reason {
         ForwardReason::LeaseExpired => ProposeError::NoQuorum,
         _ => ProposeError::NotLeader { leader: leader_of(forward) },
     }
 }
-pub(crate) fn leader_of(forward: ForwardToLeader<Types>) -> Option<Leader> {
+pub(crate) fn leader_of(forward: ForwardToLeader<RaftTypes>) -> Option<Leader> {
     forward.leader_id.map(|id| Leader { id, server: forward.leader_node.unwrap_or_default() })
 }
 
@@ -460,10 +460,10 @@ fn run_raft_thread(
         Ok((shared, build)) => (shared, build),
         Err(error) => return drop(shared_tx.send(Err(error))),
     };
-    let seeds = config.runtime.seeds.clone();
+    let seeds = config.runtime.random.clone();
     let node = build(config);
     if shared_tx.send(Ok(shared)).is_ok() {
-        runtime.block_on(async_runtime::with_seeds(seeds, node.run(ready_tx)));
+        runtime.block_on(async_runtime::with_random_source(seeds, node.run(ready_tx)));
     }
 }
 

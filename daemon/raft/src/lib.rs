@@ -16,7 +16,7 @@
 //! | `raft-log` | Writes and syncs queued entries as one batch |
 //! | `raft-apply` | Applies entries, publishes the state, responds to proposers and wakes watchers |
 //!
-//! With `Runtime::simulated` there are no threads: all work runs inline, with the runtime's seeds and tokio's virtual
+//! With `Runtime::simulated` there are no threads: all work runs inline, with the runtime's random source and tokio's virtual
 //! time.
 
 pub mod archive;
@@ -55,11 +55,11 @@ pub use config::{Bootstrap, Config, Limits, Timing};
 pub use disk::Durability;
 pub use error::{Leader, MembershipError, OpenError, ProposeError, SnapshotError};
 pub use fsm::AppliedEntry;
-pub use handle::{Committed, Leadership, Raft, RecoveryInfo, Role, Stats};
+pub use handle::{CommitResult, Leadership, Raft, RecoveryInfo, Role, Stats};
 pub use log::{LogError, SegmentStats, check_segment};
 pub use members::PeerHealth;
 pub use membership::{Configuration, Member, Server, ServerId};
 pub use peers::Peers;
 pub use shared::NEVER;
-pub use space::Size;
+pub use space::ByteSize;
 pub use watch::Watcher;

@@ -26,7 +26,7 @@ use crate::disk::Disk;
 use crate::frame;
 use crate::fsm::PublishedState;
 use crate::recovery::MembershipOverride;
-use crate::types::{Entry, LogId, StoredMembership, Types, Vote};
+use crate::types::{Entry, LogId, RaftTypes, StoredMembership, Vote};
 pub use check::{SegmentStats, check_segment};
 use record::StoredEntry;
 pub use segments::LogError;
@@ -88,7 +88,7 @@ struct Queue {
 }
 
 enum WriteRequest {
-    Append { entries: Vec<StoredEntry>, done: IOFlushed<Types> },
+    Append { entries: Vec<StoredEntry>, done: IOFlushed<RaftTypes> },
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
     Truncate { retained_count: u64, last: Option<LogId>, done: oneshot::Sender<io::Result<()>> },
     Purge { up_to: u64 },
@@ -326,7 +326,7 @@ fn decode_entry(file: &SegmentFile, index: u64, position: EntryPosition, bytes: 
         io::Error::other(LogError::Damaged { path, offset, reason })
     };
     let record = frame::decode_record(bytes, file.salt)
-        .filter(|record| record.kind == record::ENTRY)
+        .filter(|record| record.kind == record::ENTRY_RECORD)
         .ok_or_else(|| damaged(format!("checksum mismatch in entry {index}")))?;
     let entry = record::decode_entry(record.body(bytes)).map_err(damaged)?;
     if entry.log_id.index != index {
@@ -347,7 +347,7 @@ impl LogView {
 
 /// A caller to notify when a batch is durable.
 enum Completion {
-    Flushed(IOFlushed<Types>),
+    Flushed(IOFlushed<RaftTypes>),
     Sender(oneshot::Sender<io::Result<()>>),
 }
 impl Completion {

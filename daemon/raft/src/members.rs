@@ -17,7 +17,7 @@ use crate::error::{MembershipError, ProposeError};
 use crate::handle::{Raft, leader_of};
 use crate::membership::{Member, Server, ServerId};
 use crate::network::Peer;
-use crate::types::Types;
+use crate::types::RaftTypes;
 use crate::wire::{ControlMessage, ControlResponse, RejectReason, Rejection};
 
 /// The timeout of an identify request.
@@ -49,7 +49,7 @@ pub struct PeerHealth {
 }
 
 /// The most up-to-date voter to take over. Ties go to the next id, so that repeated transfers reach every server.
-pub(crate) fn choose_successor(metrics: &RaftMetrics<Types>, local_id: ServerId) -> Option<ServerId> {
+pub(crate) fn choose_successor(metrics: &RaftMetrics<RaftTypes>, local_id: ServerId) -> Option<ServerId> {
     let is_in_contact = |id: &ServerId| {
         let contact = metrics.heartbeat.as_ref().and_then(|by_server| by_server.get(id).copied().flatten());
         contact.is_some_and(|instant| instant.into_inner().elapsed() < MAX_CONTACT_AGE)

@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use crate::membership::{Server, ServerId};
 use crate::shared::NodeShared;
 use crate::snapshots::SnapshotFile;
-use crate::types::{LogId, Types, Vote};
+use crate::types::{LogId, RaftTypes, Vote};
 use crate::wire::{
     self, AppendHeader, AppendResponse, ControlMessage, ControlResponse, RejectReason, Rejection, Reply,
     WireVoteRequest, WireVoteResponse,
@@ -109,7 +109,7 @@ pub(crate) enum PeerError {
 }
 
 impl PeerError {
-    fn to_openraft_error(&self) -> RPCError<Types> {
+    fn to_openraft_error(&self) -> RPCError<RaftTypes> {
         match self {
             Self::Rpc { source, .. } if source.may_have_taken_effect() => RPCError::Network(NetworkError::new(self)),
             Self::TimedOut { .. } => RPCError::Network(NetworkError::new(self)),
@@ -169,8 +169,8 @@ impl Peer {
     async fn append(
         &self,
         (stream, sequence): (u64, u64),
-        request: AppendEntriesRequest<Types>,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+        request: AppendEntriesRequest<RaftTypes>,
+    ) -> Result<StreamAppendResult<RaftTypes>, RPCError<RaftTypes>> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
         let term = vote.leader_id.term;
         let acknowledged = self.shared.acknowledged(self.id, term);
@@ -224,9 +224,9 @@ impl Peer {
     async fn request_vote(
         &self,
         method: Method,
-        request: VoteRequest<Types>,
+        request: VoteRequest<RaftTypes>,
         timeout: Duration,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<RaftTypes>, RPCError<RaftTypes>> {
         let wire_request = WireVoteRequest {
             header: self.shared.request_header(self.id),
             vote: (&request.vote).into(),
@@ -261,21 +261,21 @@ impl Peer {
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<RaftTypes> for Network {
     type Network = Peer;
     async fn new_client(&mut self, id: ServerId, server: &Server) -> Peer {
         Peer::new(Arc::clone(&self.0), id, server.clone())
     }
 }
 
-impl RaftNetworkV2<Types> for Peer {
+impl RaftNetworkV2<RaftTypes> for Peer {
     type SnapshotData = SnapshotFile;
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<RaftTypes>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendEntriesResponse<RaftTypes>, RPCError<RaftTypes>> {
         self.append((0, 0), request).await.map(AppendEntriesResponse::from)
     }
 
@@ -283,9 +283,12 @@ impl RaftNetworkV2<Types> for Peer {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<RaftTypes>, RPCError<RaftTypes>>>, RPCError<RaftTypes>>,
+    >
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<RaftTypes>> + OptionalSend + Unpin + 'static,
     {
         let stream = self.shared.stream_counter.fetch_add(1, Ordering::Relaxed) + 1;
         let peer = &*self;
@@ -299,26 +302,26 @@ impl RaftNetworkV2<Types> for Peer {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<RaftTypes>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<RaftTypes>, RPCError<RaftTypes>> {
         self.request_vote(Method::RaftVote, request, option.hard_ttl()).await
     }
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<RaftTypes>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<RaftTypes>, RPCError<RaftTypes>> {
         self.request_vote(Method::RaftPreVote, request, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: VoteOf<Types>,
-        snapshot: SnapshotOf<Types, SnapshotFile>,
+        vote: VoteOf<RaftTypes>,
+        snapshot: SnapshotOf<RaftTypes, SnapshotFile>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<RaftTypes>, StreamingError<RaftTypes>> {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = snapshot::send(self, vote, snapshot.snapshot) => sent,
@@ -327,9 +330,9 @@ impl RaftNetworkV2<Types> for Peer {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<RaftTypes>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+    ) -> Result<TransferLeaderResponse<RaftTypes>, RPCError<RaftTypes>> {
         let message = ControlMessage::TransferLeader {
             header: self.shared.request_header(self.id),
             vote: request.from_leader().into(),

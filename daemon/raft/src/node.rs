@@ -73,7 +73,7 @@ pub(crate) struct RaftNode {
     role: Option<(&'static str, u64)>,
 }
 
-struct Running {
+struct RunningNode {
     core: Arc<Core>,
     writer: WriterHandle,
     /// Closes when openraft has dropped the state machine.
@@ -121,7 +121,7 @@ impl RaftNode {
             }
         };
         let mut backoff =
-            Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF).with_jitter(&self.config.runtime.seeds, 0.25);
+            Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF).with_jitter(&self.config.runtime.random, 0.25);
         loop {
             let event = match &running {
                 Some(active) => self.supervise(active).await,
@@ -207,7 +207,7 @@ impl RaftNode {
     }
 
     /// Waits for a request or a failure, handling leadership changes and snapshots meanwhile.
-    async fn supervise(&mut self, active: &Running) -> NodeEvent {
+    async fn supervise(&mut self, active: &RunningNode) -> NodeEvent {
         let mut log_failure = active.core.log.watch_failure();
         let mut metrics = active.core.raft.server_metrics();
         let mut applied = self.shared.published.index.subscribe();
@@ -270,7 +270,7 @@ impl RaftNode {
 
     fn next_snapshot_interval(&self) -> Duration {
         let interval = self.config.limits.snapshot_interval;
-        interval + self.config.runtime.seeds.jitter(interval / 8)
+        interval + self.config.runtime.random.jitter(interval / 8)
     }
 }
 

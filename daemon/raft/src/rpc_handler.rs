@@ -27,7 +27,7 @@ pub(crate) use order::AppendOrder;
 use crate::handle::Raft;
 use crate::membership::{ServerId, is_sole_voter};
 use crate::shared::{Core, NodeShared};
-use crate::types::{Types, Vote};
+use crate::types::{RaftTypes, Vote};
 use crate::wire::{
     self, AppendResponse, ControlMessage, ControlResponse, Header, RejectReason, Rejection, Reply, SnapshotChunk,
     WireVoteRequest, WireVoteResponse,
@@ -352,8 +352,9 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
                 Err(rejection) => return rejection,
             };
             let vote: Vote = vote.into();
-            let request: TransferLeaderRequest<Types> = TransferLeaderRequest::new(vote, to, wire::from_wire_id(last));
-            let handled: Result<_, Fatal<Types>> = core.raft.handle_transfer_leader(request).await;
+            let request: TransferLeaderRequest<RaftTypes> =
+                TransferLeaderRequest::new(vote, to, wire::from_wire_id(last));
+            let handled: Result<_, Fatal<RaftTypes>> = core.raft.handle_transfer_leader(request).await;
             match handled {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => response.transfer_error = Some(error.to_string()),

@@ -23,10 +23,10 @@ use crate::membership::{Server, ServerId};
 use crate::peers::Peers;
 use crate::rpc_handler::{AppendOrder, IncomingSnapshot, SenderTracker};
 use crate::snapshots::Snapshots;
-use crate::types::{LogId, Types};
+use crate::types::{LogId, RaftTypes};
 use crate::wire::{Header, RejectReason};
 
-pub(crate) type Consensus = openraft::Raft<Types, Fsm>;
+pub(crate) type Consensus = openraft::Raft<RaftTypes, Fsm>;
 
 /// The running openraft instance and its log.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl NodeShared {
         Self {
             id,
             local: config.server.clone(),
-            instance: config.runtime.seeds.seed(),
+            instance: config.runtime.random.next_u64(),
             peers: config.peers.clone(),
             disk: Arc::clone(&config.disk),
             runtime: config.runtime.clone(),
@@ -209,7 +209,7 @@ impl NodeShared {
 
     /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so [`Self::is_leader`]
     /// turns false slightly earlier.
-    pub(crate) async fn start_leadership_transfer(&self, core: &Core, to: ServerId) -> Result<(), Fatal<Types>> {
+    pub(crate) async fn start_leadership_transfer(&self, core: &Core, to: ServerId) -> Result<(), Fatal<RaftTypes>> {
         let term = self.leadership.borrow().term;
         *self.leadership_transfer.lock().unwrap_or_else(PoisonError::into_inner) = Some((term, Instant::now()));
         tokio::time::sleep(WRITE_DRAIN_DELAY).await;

@@ -19,9 +19,9 @@ const ESSENTIAL_DIVISOR: u64 = 8;
 
 /// A byte count that displays in binary units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Size(pub u64);
+pub struct ByteSize(pub u64);
 
-impl fmt::Display for Size {
+impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             bytes if bytes >= 1 << 30 => write!(f, "{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
@@ -86,7 +86,7 @@ impl SpaceMonitor {
         if free >= needed {
             return Ok(());
         }
-        let error = ProposeError::DiskFull { path: self.path.clone(), free: Size(free), needed: Size(needed) };
+        let error = ProposeError::DiskFull { path: self.path.clone(), free: ByteSize(free), needed: ByteSize(needed) };
         if is_first_rejection {
             // Log it here, because nodes retry forever and see only that the server is not ready.
             tracing::error!(%error, "writes are refused");

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A temporary directory that is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Scratch(pub(crate) PathBuf);
+pub(crate) struct TempDir(pub(crate) PathBuf);
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-impl Scratch {
+impl TempDir {
     pub(crate) fn new(name: &str) -> Self {
         let unique = format!("nomadd-raft-{name}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(unique);
@@ -17,7 +17,7 @@ impl Scratch {
         Self(path)
     }
 }
-impl Drop for Scratch {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _best_effort = std::fs::remove_dir_all(&self.0);
     }

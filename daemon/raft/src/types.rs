@@ -14,9 +14,9 @@ use crate::membership::{Server, ServerId};
 
 /// openraft's type configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Types;
+pub(crate) struct RaftTypes;
 
-impl RaftTypeConfig for Types {
+impl RaftTypeConfig for RaftTypes {
     type D = Proposal;
     type R = Response;
     type NodeId = ServerId;
@@ -38,13 +38,13 @@ impl RaftTypeConfig for Types {
     type ErrorSource = BoxedErrorSource;
 }
 
-pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
-pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;
-pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
+pub(crate) type LogId = openraft::type_config::alias::LogIdOf<RaftTypes>;
+pub(crate) type Vote = openraft::type_config::alias::VoteOf<RaftTypes>;
+pub(crate) type Entry = openraft::type_config::alias::EntryOf<RaftTypes>;
 pub(crate) type Payload = openraft::EntryPayload<Proposal, ServerId, Server>;
-pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
+pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<RaftTypes>;
 pub(crate) type Membership = openraft::Membership<ServerId, Server>;
-pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<RaftTypes>;
 
 /// A command that waits for the apply thread.
 type DecodedCommand = Mutex<Option<(Time, Command)>>;

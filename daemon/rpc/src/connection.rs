@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use tokio::sync::mpsc;
 
 use crate::codec::{CodecError, decode, encode};
@@ -75,7 +75,7 @@ pub trait Dial: Send + Sync + std::fmt::Debug {
     /// The connection to `HOST:PORT`. It is opened on first use.
     fn dial(&self, address: &str) -> Arc<dyn Connection>;
     /// The connection to a server in another region, whose certificate names that region.
-    fn dial_region(&self, address: &str, _region: &Text) -> Arc<dyn Connection> {
+    fn dial_region(&self, address: &str, _region: &SharedStr) -> Arc<dyn Connection> {
         self.dial(address)
     }
     /// Probes `HOST:PORT` with a plain TCP connection.

@@ -26,6 +26,6 @@ pub use network::{Limits, ListenError, Network, NetworkConfig, RpcListener, Traf
 pub use peer::{Identity, Link, LinkEnd, Peer, Role};
 pub use replication::*;
 pub use scheduling::*;
-pub use tls::{Https, HttpsClientAuth, MinTlsVersion, TlsError, TlsFiles, TlsPolicy, Trust, cipher_suites};
+pub use tls::{Https, HttpsClientAuth, MinTlsVersion, TlsError, TlsFiles, TlsPolicy, TrustStore, cipher_suites};
 pub use tunnel::{ByteStream, NodeControlMessage, Tunnel, TunnelHello};
 pub use workload::*;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, Allocation, AllocationId, Bytes, ClientStatus, DesiredStatus, Duration,
-    Job, KeyId, Node, NodeEvent, NodeId, NodeStatus, ServiceInstance, TaskState, Text, Time, api_struct,
+    Job, KeyId, Node, NodeEvent, NodeId, NodeStatus, ServiceInstance, SharedStr, TaskState, Time, api_struct,
 };
 use std::collections::BTreeMap;
 
@@ -64,8 +64,8 @@ api_struct! {
     pub struct AllocationUpdate {
         pub id: AllocationId = "ID",
         pub client_status: ClientStatus = "ClientStatus",
-        pub client_description: Text = "ClientDescription",
-        pub task_states: BTreeMap<Text, TaskState> = "TaskStates",
+        pub client_description: SharedStr = "ClientDescription",
+        pub task_states: BTreeMap<SharedStr, TaskState> = "TaskStates",
         pub deployment_status: Option<AllocDeploymentStatus> = "DeploymentStatus",
         pub network_status: Option<AllocNetworkStatus> = "NetworkStatus",
         pub time: Time = "Time",
@@ -93,7 +93,7 @@ api_struct! {
         pub deduplicate_jobs: bool = "Lean",
         /// The HTTP address that the agent registered. It receives nothing once another agent has registered the node.
         /// Earlier releases leave it empty.
-        pub address: Text = "Address",
+        pub address: SharedStr = "Address",
         /// The allocations that the node already has; see `NodeAllocations::unchanged`. Earlier releases leave it empty.
         pub known_allocations: Vec<KnownAllocation> = "Known",
     }
@@ -142,7 +142,7 @@ api_struct! {
     pub struct ServerHelloRequest {
         /// The calling server's ID; zero when a client calls.
         pub id: NodeId = "ID",
-        pub region: Text = "Region",
+        pub region: SharedStr = "Region",
         /// Asks the server to promise that it will bootstrap a cluster only with the caller.
         pub bootstrap: bool = "Bootstrap",
     }
@@ -152,11 +152,11 @@ api_struct! {
         /// The server ID, from its Raft directory.
         pub id: NodeId = "ID",
         /// `NAME.REGION`.
-        pub name: Text = "Name",
-        pub region: Text = "Region",
-        pub datacenter: Text = "Datacenter",
+        pub name: SharedStr = "Name",
+        pub region: SharedStr = "Region",
+        pub datacenter: SharedStr = "Datacenter",
         /// The release version.
-        pub version: Text = "Version",
+        pub version: SharedStr = "Version",
         /// `bootstrap_expect`; 0 where it is not set.
         pub bootstrap_expect: u32 = "Expect",
         /// The leader, if known.
@@ -175,11 +175,11 @@ api_struct! {
     /// A server and where it listens for RPC and HTTP.
     pub struct ServerAddress {
         pub id: NodeId = "ID",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
         /// `HOST:PORT` of the RPC port.
-        pub rpc: Text = "RPC",
+        pub rpc: SharedStr = "RPC",
         /// `HOST:PORT` of the HTTP API, for display.
-        pub http: Text = "HTTP",
+        pub http: SharedStr = "HTTP",
         pub voter: bool = "Voter",
     }
 
@@ -218,7 +218,7 @@ api_struct! {
     pub struct NodeConnectionRequest {
         pub node_id: NodeId = "NodeID",
         /// If set, the server also probes this `HOST:PORT`.
-        pub probe_address: Text = "Probe",
+        pub probe_address: SharedStr = "Probe",
         /// Asks only for the list of all nodes that the server is in contact with.
         pub list_all: bool = "All",
         /// With `list_all`: nodes last modified at or before this index may still reconnect after a leaderless period; 0 for
@@ -232,7 +232,7 @@ api_struct! {
         /// When the node stopped responding to this server; 0 if it has not.
         pub unresponsive_since: Time = "SilentSince",
         /// The probe's result: `answers`, `refuses`, `silent`, or empty.
-        pub reachability: Text = "Reach",
+        pub reachability: SharedStr = "Reach",
         /// All nodes in contact with this server. Valid only with `has_node_list`, which earlier releases never set.
         pub connected_nodes: Vec<NodeId> = "Heard",
         pub has_node_list: bool = "ToldAll",

@@ -110,7 +110,7 @@ methods! {
     VolumeRelease = "volume-release", Call, Node, SMALL_REQUEST;
     /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the request.
     NodeVolumeResult = "node-volume-result", Call, Node, MEDIUM_REQUEST;
-    /// A subscription: `hosts::Credentials` → a stream of `hosts::Push`: the keys of the host pool, and requests to
+    /// A subscription: `hosts::Credentials` → a stream of `hosts::ServerPush`: the keys of the host pool, and requests to
     /// probe a host.
     NodeGossip = "node-gossip", Subscription, Node, SMALL_REQUEST;
     /// `hosts::WitnessReport` → `Acknowledged`; sent to the server that requested the probe.

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_runtime::Runtime;
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ use log_limiter::LogLimiter;
 pub(crate) use channel::SubscriptionStream;
 pub use listener::{ListenError, RpcListener};
 pub(crate) use monitored::ConnectionStats;
-pub use sockets::{Accept, Sockets, Tcp, TcpAcceptor};
+pub use sockets::{Accept, Sockets, TcpAcceptor, TcpSockets};
 
 /// The traffic class. Each class has its own connection, so that one cannot block another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,7 +42,7 @@ pub enum TrafficClass {
     /// Raft's entries and votes.
     Raft,
     /// All other short calls.
-    Calls,
+    SmallRpcs,
     /// Snapshots, tunnels with files and logs.
     Bulk,
 }
@@ -112,7 +112,7 @@ pub enum UpgradeMode {
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
     /// Its region.
-    pub region: Text,
+    pub region: SharedStr,
     /// Its role, which its certificate must match.
     pub role: Role,
     /// Certificates; `None`: no TLS (`tls.rpc = false`).
@@ -130,7 +130,7 @@ pub struct NetworkConfig {
 
 impl NetworkConfig {
     /// A client on plain TCP, without TLS.
-    pub fn plaintext(region: impl Into<Text>) -> Self {
+    pub fn plaintext(region: impl Into<SharedStr>) -> Self {
         Self {
             region: region.into(),
             role: Role::Client,
@@ -138,11 +138,11 @@ impl NetworkConfig {
             verify_server_hostname: false,
             upgrade_mode: UpgradeMode::Strict,
             limits: Limits::default(),
-            sockets: Arc::new(Tcp),
+            sockets: Arc::new(TcpSockets),
         }
     }
     /// TLS with these files, names verified.
-    pub fn with_tls(region: impl Into<Text>, files: TlsFiles) -> Self {
+    pub fn with_tls(region: impl Into<SharedStr>, files: TlsFiles) -> Self {
         Self { tls: Some(files), verify_server_hostname: true, ..Self::plaintext(region) }
     }
 }
@@ -152,7 +152,7 @@ impl NetworkConfig {
 const CONNECTION_WINDOW: u32 = 256 << 20;
 
 /// The pool key: address, traffic class and target region.
-type PoolKey = (String, TrafficClass, Text);
+type PoolKey = (String, TrafficClass, SharedStr);
 
 /// The state shared by an agent's dialers and listeners.
 #[derive(Debug)]
@@ -195,7 +195,7 @@ impl Network {
     }
 
     /// A connection to a server of another region.
-    pub fn connection_to_region(&self, address: &str, class: TrafficClass, region: &Text) -> Arc<dyn Connection> {
+    pub fn connection_to_region(&self, address: &str, class: TrafficClass, region: &SharedStr) -> Arc<dyn Connection> {
         let key = (address.to_owned(), class, region.clone());
         let mut pool = self.0.pool.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = if let Some(slot) = pool.get(&key) {
@@ -226,7 +226,7 @@ impl Network {
     }
 
     /// The region of this agent.
-    pub fn region(&self) -> &Text {
+    pub fn region(&self) -> &SharedStr {
         &self.0.config.region
     }
 

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use tokio::sync::watch;
 
 use crate::network::ConnectionStats;
@@ -36,7 +36,7 @@ pub struct Identity {
     /// The role.
     pub role: Role,
     /// The region that it belongs to.
-    pub region: Text,
+    pub region: SharedStr,
 }
 
 /// The role of a peer.

@@ -1,6 +1,6 @@
 //! The messages between scheduler workers on followers and the leader: evaluations, plans and acknowledgements.
 
-use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, Text, Time, api_struct};
+use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, SharedStr, Time, api_struct};
 
 api_struct! {
     /// Dequeues an evaluation, waiting up to `wait` for one.
@@ -9,7 +9,7 @@ api_struct! {
         /// The worker's ID, or 0 if unknown. A dequeue implies that this worker holds no earlier evaluation.
         pub worker: u64 = "Worker",
         /// The scheduler types that the worker runs; empty for all.
-        pub schedulers: Vec<Text> = "Schedulers",
+        pub schedulers: Vec<SharedStr> = "Schedulers",
     }
 
     /// An evaluation, when there is one.

@@ -24,7 +24,7 @@ pub use files::{MinTlsVersion, TlsError, TlsFiles, TlsPolicy};
 pub(crate) use local_identity::LocalIdentity;
 pub(crate) use names::{CertificateRole, certificate_role, dns_names};
 pub use policy::cipher_suites;
-pub use trust::Trust;
+pub use trust::TrustStore;
 
 use files::KeyMaterial;
 use trust::Roots;
@@ -77,7 +77,7 @@ impl Tls {
         self.current.load_full()
     }
     /// The trust handle for a new connection. Call this before `current`.
-    pub(crate) fn trust(&self) -> Arc<Trust> {
+    pub(crate) fn trust(&self) -> Arc<TrustStore> {
         self.roots.trust()
     }
 }
@@ -142,7 +142,7 @@ impl Https {
         Ok(Self { current: ArcSwap::new(config), client_auth, roots })
     }
     /// The configuration and trust handle for a new connection.
-    pub fn config(&self) -> (Arc<ServerConfig>, Arc<Trust>) {
+    pub fn config(&self) -> (Arc<ServerConfig>, Arc<TrustStore>) {
         let trust = self.roots.trust();
         (self.current.load_full(), trust)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use nomadd_model::{
-    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, KvEntry, KvWrite, NodeId, Redacted, Text, VolumeError,
+    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, KvEntry, KvWrite, NodeId, Redacted, SharedStr, VolumeError,
     VolumeOperation, VolumeOutcome, VolumeUsage, api_struct,
 };
 
@@ -23,7 +23,7 @@ api_struct! {
         pub secret: NodeSecret = "Secret",
         pub allocation: AllocationId = "AllocID",
         /// Empty for the identity of the group.
-        pub task: Text = "Task",
+        pub task: SharedStr = "Task",
         /// `default`, the name of one of the task's identities, or `vault_CLUSTER`.
         pub name: String = "Name",
     }
@@ -42,7 +42,7 @@ api_struct! {
     /// An agent reads KV for the holder of a token.
     pub struct KvReadRequest {
         pub token: Redacted<String> = "Token",
-        pub key: Text = "Key",
+        pub key: SharedStr = "Key",
         /// The key is a prefix.
         pub recurse: bool = "Recurse",
     }
@@ -74,7 +74,7 @@ api_struct! {
         pub secret: NodeSecret = "Secret",
         pub alloc_id: AllocationId = "AllocID",
         /// The label of the group's `volume` block; the server reads the rest from the job.
-        pub label: Text = "Label",
+        pub label: SharedStr = "Label",
     }
 
     /// The claim was granted, unless `error` is set.
@@ -94,8 +94,8 @@ api_struct! {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         pub alloc_id: AllocationId = "AllocID",
-        pub namespace: Text = "Namespace",
-        pub volume_id: Text = "VolumeID",
+        pub namespace: SharedStr = "Namespace",
+        pub volume_id: SharedStr = "VolumeID",
     }
 
     /// A server asks the one that holds a node's control stream to have the node run an operation.

@@ -1,10 +1,10 @@
 //! Capped exponential backoff for retry loops.
 //!
-//! Jitter comes from [`Seeds`], so a simulation sees the same delays in every run.
+//! Jitter comes from [`RandomSource`], so a simulation sees the same delays in every run.
 
 use std::time::Duration;
 
-use crate::Seeds;
+use crate::RandomSource;
 
 /// The delays between retries: `min`, then doubled each time up to `max`. As an iterator it never ends.
 #[derive(Clone, Debug)]
@@ -12,7 +12,7 @@ pub struct Backoff {
     min: Duration,
     max: Duration,
     current: Duration,
-    jitter: Option<(Seeds, f64)>,
+    jitter: Option<(RandomSource, f64)>,
 }
 
 impl Backoff {
@@ -24,8 +24,8 @@ impl Backoff {
     /// Lengthens each delay by a random part of up to `fraction` of it (0.0 to 1.0), so that agents that failed
     /// together do not retry together. A delay can then exceed `max` by that fraction.
     #[must_use]
-    pub fn with_jitter(self, seeds: &Seeds, fraction: f64) -> Self {
-        Self { jitter: Some((seeds.clone(), fraction.clamp(0.0, 1.0))), ..self }
+    pub fn with_jitter(self, random: &RandomSource, fraction: f64) -> Self {
+        Self { jitter: Some((random.clone(), fraction.clamp(0.0, 1.0))), ..self }
     }
 
     /// Returns the delay before the next retry and doubles the one after it.
@@ -33,7 +33,7 @@ impl Backoff {
         let delay = self.current;
         self.current = delay.saturating_mul(2).min(self.max);
         match &self.jitter {
-            Some((seeds, fraction)) => delay + seeds.jitter(delay.mul_f64(*fraction)),
+            Some((random, fraction)) => delay + random.jitter(delay.mul_f64(*fraction)),
             None => delay,
         }
     }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn jitter_is_bounded_and_follows_the_seed() {
         let delays = |seed| -> Vec<Duration> {
-            Backoff::new(4 * SECOND, 4 * SECOND).with_jitter(&Seeds::from_seed(seed), 0.25).take(50).collect()
+            Backoff::new(4 * SECOND, 4 * SECOND).with_jitter(&RandomSource::from_seed(seed), 0.25).take(50).collect()
         };
         assert!(delays(1).iter().all(|delay| (4 * SECOND..=5 * SECOND).contains(delay)));
         assert_eq!(delays(1), delays(1));

@@ -1,4 +1,4 @@
-//! The process environment, real or simulated: clock, random seeds, task registry, blocking pool and logging.
+//! The process environment, real or simulated: clock, random source, task registry, blocking pool and logging.
 //!
 //! Crates that do I/O take a [`Runtime`] and never call the system clock, the random source or `tokio::spawn` directly,
 //! so that they can run in the deterministic simulation.
@@ -10,13 +10,13 @@ pub mod listen;
 pub mod log;
 pub mod mounts;
 pub mod pool;
-pub mod seeds;
+pub mod random;
 pub mod tasks;
 
 pub use backoff::Backoff;
 pub use clock::Clock;
 pub use pool::Pool;
-pub use seeds::Seeds;
+pub use random::RandomSource;
 pub use tasks::{TaskKind, Tasks};
 
 /// The environment of a component. Clones share it.
@@ -24,8 +24,8 @@ pub use tasks::{TaskKind, Tasks};
 pub struct Runtime {
     /// The time source.
     pub clock: Clock,
-    /// The source of random seeds and ids.
-    pub seeds: Seeds,
+    /// The source of random numbers and ids.
+    pub random: RandomSource,
     /// The registry of long-lived tasks.
     pub tasks: Tasks,
     /// Runs computations and blocking work.
@@ -35,11 +35,21 @@ pub struct Runtime {
 impl Runtime {
     /// The real environment: system clock, system randomness, and a pool that runs `threads` operations at a time.
     pub fn real(threads: usize) -> Self {
-        Self { clock: Clock::system(), seeds: Seeds::random(), tasks: Tasks::new(), pool: Pool::with_threads(threads) }
+        Self {
+            clock: Clock::system(),
+            random: RandomSource::from_entropy(),
+            tasks: Tasks::new(),
+            pool: Pool::with_threads(threads),
+        }
     }
 
-    /// A simulated environment: a manual clock, seeds derived from `seed`, and blocking work run inline.
+    /// A simulated environment: a manual clock, random source derived from `seed`, and blocking work run inline.
     pub fn simulated(seed: u64) -> Self {
-        Self { clock: Clock::manual(), seeds: Seeds::from_seed(seed), tasks: Tasks::new(), pool: Pool::inline() }
+        Self {
+            clock: Clock::manual(),
+            random: RandomSource::from_seed(seed),
+            tasks: Tasks::new(),
+            pool: Pool::inline(),
+        }
     }
 }

@@ -10,7 +10,7 @@ use nomadd_model::spec::SpreadTarget;
 use nomadd_model::{Affinity, Job, Node, Spread, Trigger};
 use nomadd_scheduler::ask::Ask;
 use nomadd_scheduler::feasible;
-use nomadd_scheduler::rank::binpack::{self, Algorithm, Amount};
+use nomadd_scheduler::rank::binpack::{self, Algorithm, ResourceAmount};
 
 #[path = "../tests/scheduler/fixture.rs"]
 #[expect(dead_code, reason = "the tests use the rest of it")]
@@ -269,15 +269,15 @@ fn bench_quality(constrained: bool) {
 struct Replay {
     rows: Vec<ReplayRow>,
     by_id: BTreeMap<nomadd_model::NodeId, usize>,
-    ask: Amount,
+    ask: ResourceAmount,
     count: f64,
     has_affinity: bool,
     spread: BTreeMap<&'static str, (f64, f64)>,
 }
 
 struct ReplayRow {
-    capacity: Amount,
-    used: Amount,
+    capacity: ResourceAmount,
+    used: ResourceAmount,
     feasible: bool,
     affinity: f64,
     datacenter: &'static str,
@@ -294,7 +294,7 @@ impl Replay {
             by_id.insert(node.id, rows.len());
             rows.push(ReplayRow {
                 capacity: nomadd_scheduler::fleet::capacity(node),
-                used: Amount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
+                used: ResourceAmount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
                 feasible: feasible::is_in_scope(job, node) && feasible::check_all(&ask, node).is_ok(),
                 affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.matches(node)))).sum(),
                 datacenter: ["dc1", "dc2", "dc3"].into_iter().find(|name| node.datacenter == *name).unwrap(),

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use nomadd_model::spec::{Constraint, VolumeRequest};
 use nomadd_model::{
     Affinity, AllocatedCpuResources, AllocatedMemoryResources, AllocatedResources, AllocatedSharedResources,
-    AllocatedTaskResources, Feature, Job, NetworkResource, Node, NodeStatus, RequestedDevice, Task, TaskGroup, Text,
+    AllocatedTaskResources, Feature, Job, NetworkResource, Node, NodeStatus, RequestedDevice, SharedStr, Task,
+    TaskGroup,
 };
 
-use nomadd_state::{Footprint, State};
+use nomadd_state::{ResourceFootprint, State};
 
 use crate::constraint::Predicate;
-use crate::rank::binpack::Amount;
+use crate::rank::binpack::ResourceAmount;
 use crate::target::Target;
 
 /// A constraint or affinity, parsed.
@@ -98,7 +99,7 @@ pub struct Ask<'a> {
     /// The group.
     pub group: &'a TaskGroup,
     /// CPU of the tasks without reserved cores, memory with secrets, and the shared disk.
-    pub amount: Amount,
+    pub amount: ResourceAmount,
     /// The number of cores to reserve exclusively.
     pub cores: usize,
     /// Drivers by name, sorted.
@@ -120,7 +121,7 @@ pub struct Ask<'a> {
     /// The first network of the group.
     pub network: Option<&'a NetworkResource>,
     /// The first network of each task that has one (a deprecated form).
-    pub task_networks: Vec<(&'a Text, &'a NetworkResource)>,
+    pub task_networks: Vec<(&'a SharedStr, &'a NetworkResource)>,
     /// The host volumes that a node must already have.
     pub host_volumes: Vec<&'a VolumeRequest>,
     /// The CSI plugins that have a healthy controller; empty unless the group has a CSI volume.
@@ -128,10 +129,10 @@ pub struct Ask<'a> {
     /// The features that a node must advertise.
     pub features: Vec<Feature>,
     /// Devices by task.
-    pub devices: Vec<(&'a Text, &'a RequestedDevice)>,
+    pub devices: Vec<(&'a SharedStr, &'a RequestedDevice)>,
     /// Whether the group escapes the computed node class, so that a blocked evaluation cannot track eligibility by
     /// class.
-    pub escaped: bool,
+    pub escapes_node_class: bool,
     /// Whether memory oversubscription is enabled, so that `memory_max` applies.
     pub oversubscription: bool,
     /// The resources of an allocation without ports, cores and devices.
@@ -144,7 +145,7 @@ impl<'a> Ask<'a> {
         let mut ask = Self {
             job,
             group,
-            amount: Amount::default(),
+            amount: ResourceAmount::default(),
             cores: 0,
             drivers: Vec::new(),
             job_rules: Vec::new(),
@@ -160,7 +161,7 @@ impl<'a> Ask<'a> {
             csi_controllers: BTreeSet::new(),
             features: if state.requires_features(job) { group.required_features() } else { Vec::new() },
             devices: Vec::new(),
-            escaped: false,
+            escapes_node_class: false,
             oversubscription: state.memory_oversubscription(&job.node_pool),
             resources_template: Arc::default(),
         };
@@ -193,7 +194,7 @@ impl<'a> Ask<'a> {
             task_lifecycles: group.tasks.iter().map(|task| (task.name.clone(), task.lifecycle.clone())).collect(),
             tasks: group.tasks.iter().map(|task| (task.name.clone(), ask.task_resources(task))).collect(),
         });
-        ask.amount = Amount::from_footprint(&Footprint::from_resources(&ask.resources_template));
+        ask.amount = ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&ask.resources_template));
         ask
     }
 
@@ -215,13 +216,13 @@ impl<'a> Ask<'a> {
             let healthy = ready.flat_map(|node| &node.csi_controller_plugins).filter(|(_, info)| info.healthy);
             self.csi_controllers.extend(healthy.map(|(plugin, _)| plugin.clone()));
             // A controller on a node of any class can make the group placeable.
-            self.escaped = true;
+            self.escapes_node_class = true;
         }
     }
 
     fn add_constraint(&mut self, scope: Scope, constraint: &Constraint) {
         let Constraint { l_target, r_target, operand } = constraint;
-        self.escaped |= crate::target::escapes_class(l_target) || crate::target::escapes_class(r_target);
+        self.escapes_node_class |= crate::target::escapes_class(l_target) || crate::target::escapes_class(r_target);
         match operand.as_str() {
             // Each group of a system job already runs once per node, alongside the other groups.
             "distinct_hosts" if self.job.kind.is_system() => {}

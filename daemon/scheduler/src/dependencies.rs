@@ -1,19 +1,19 @@
 //! `depends_on` in the scheduler: a group whose conditions are not met gets no new allocation, and keeps its existing
 //! ones.
 
-use nomadd_model::{DependencyState, DependencyStatus, Job, Text};
-use nomadd_state::{Gates, State};
+use nomadd_model::{DependencyState, DependencyStatus, Job, SharedStr};
+use nomadd_state::{DependencyGates, State};
 
 use crate::evaluation::EvaluationReport;
 
 /// The state of every `depends_on` block of a job.
 pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
-    state.gates(job).statuses
+    state.dependency_gates(job).statuses
 }
 
 /// Decides which groups of one job may be placed.
 pub(crate) struct DependencyGate {
-    gates: Gates,
+    gates: DependencyGates,
     /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed itself.
     is_parent: bool,
 }
@@ -22,7 +22,7 @@ impl DependencyGate {
     pub(crate) fn new(state: &State, job: Option<&Job>) -> Self {
         let job = job.filter(|job| !job.stop);
         Self {
-            gates: job.map(|job| state.gates(job)).unwrap_or_default(),
+            gates: job.map(|job| state.dependency_gates(job)).unwrap_or_default(),
             is_parent: job.is_some_and(nomadd_state::is_parent),
         }
     }
@@ -32,7 +32,7 @@ impl DependencyGate {
     }
 
     /// Records that unmet dependencies have blocked some placements of a group.
-    pub(crate) fn record_blocked(&self, report: &mut EvaluationReport<'_>, group: &Text, placements: usize) {
+    pub(crate) fn record_blocked(&self, report: &mut EvaluationReport<'_>, group: &SharedStr, placements: usize) {
         if self.is_parent || placements == 0 {
             return;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AllocationId, AllocationListStub, AllocationMetric, AllocationPreemption, ClientStatus, DeploymentId,
-    DesiredUpdates, Evaluation, EvaluationId, EvaluationStatus, Plan, PlanAnnotations, TaskGroup, Text, Trigger,
+    DesiredUpdates, Evaluation, EvaluationId, EvaluationStatus, Plan, PlanAnnotations, SharedStr, TaskGroup, Trigger,
 };
 
 use nomadd_state::State;
@@ -33,18 +33,18 @@ pub mod text {
 pub(crate) struct EvaluationReport<'a> {
     pub(crate) evaluation: &'a Evaluation,
     pub(crate) plan: Plan,
-    pub(crate) queued: BTreeMap<Text, i64>,
-    pub(crate) failed_placements: BTreeMap<Text, Arc<AllocationMetric>>,
+    pub(crate) queued: BTreeMap<SharedStr, i64>,
+    pub(crate) failed_placements: BTreeMap<SharedStr, Arc<AllocationMetric>>,
     pub(crate) annotations: PlanAnnotations,
     pub(crate) follow_ups: Vec<FollowUp>,
     pub(crate) deployment_id: DeploymentId,
     /// Whether freed resources or a new node could resolve a failed placement.
     pub(crate) should_block: bool,
     /// Groups that wait for `depends_on` conditions.
-    pub(crate) waiting_groups: Vec<Text>,
+    pub(crate) waiting_groups: Vec<SharedStr>,
     /// Groups that will never run because a dependency failed.
-    pub(crate) failed_groups: Vec<Text>,
-    victims: Vec<(Text, AllocationId)>,
+    pub(crate) failed_groups: Vec<SharedStr>,
+    victims: Vec<(SharedStr, AllocationId)>,
     eligibility: BTreeMap<String, bool>,
     escaped: bool,
 }
@@ -73,7 +73,7 @@ impl<'a> EvaluationReport<'a> {
     }
 
     /// Records the allocations that are preempted for a new one.
-    pub(crate) fn record_preemptions(&mut self, group: &Text, by: AllocationId, victims: &[AllocationId]) {
+    pub(crate) fn record_preemptions(&mut self, group: &SharedStr, by: AllocationId, victims: &[AllocationId]) {
         for victim in victims {
             self.plan.preemptions.push(AllocationPreemption { id: *victim, by });
             self.victims.push((group.clone(), *victim));
@@ -92,7 +92,7 @@ impl<'a> EvaluationReport<'a> {
     /// Records a failed placement, and the node classes that could run the group.
     pub(crate) fn record_failure(
         &mut self,
-        group: &Text,
+        group: &SharedStr,
         metric: AllocationMetric,
         eligibility: BTreeMap<String, bool>,
         escaped: bool,
@@ -163,7 +163,7 @@ impl<'a> EvaluationReport<'a> {
         evaluation.queued_allocations = std::mem::take(&mut self.queued);
         evaluation.failed_tg_allocs = std::mem::take(&mut self.failed_placements);
         evaluation.status = EvaluationStatus::Complete;
-        evaluation.status_description = Text::default();
+        evaluation.status_description = SharedStr::default();
         if !self.deployment_id.is_none() {
             evaluation.deployment_id = self.deployment_id;
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use nomadd_model::spec::VolumeRequest;
-use nomadd_model::{ALLOC_INDEX_PLACEHOLDER, Feature, Job, Node, NodePool, Port, Text};
+use nomadd_model::{ALLOC_INDEX_PLACEHOLDER, Feature, Job, Node, NodePool, Port, SharedStr};
 
 use crate::ask::{Ask, Rule};
 use crate::device;
@@ -199,7 +199,7 @@ impl ReadyNodes {
 }
 
 /// The node pool's scheduler algorithm, if it overrides the cluster's.
-pub fn pool_algorithm(pool: Option<&NodePool>) -> Option<Text> {
+pub fn pool_algorithm(pool: Option<&NodePool>) -> Option<SharedStr> {
     let configuration = pool?.scheduler_configuration.as_ref()?;
-    Some(Text::from(&configuration.scheduler_algorithm)).filter(|name| !name.is_empty())
+    Some(SharedStr::from(&configuration.scheduler_algorithm)).filter(|name| !name.is_empty())
 }

@@ -1,13 +1,13 @@
 //! Checks whether a running allocation can stay on its node under a new job version.
 
 use nomadd_model::{Allocation, Node};
-use nomadd_state::Footprint;
+use nomadd_state::ResourceFootprint;
 
 use crate::ask::{Ask, Scope};
 use crate::feasible;
 use crate::offer::amount_on;
 use crate::placer::{Placer, is_live};
-use crate::rank::binpack::Amount;
+use crate::rank::binpack::ResourceAmount;
 
 /// Rechecks constraints, drivers, volumes and resources, excluding the allocation's own usage. It keeps its ports,
 /// devices and reserved cores.
@@ -17,7 +17,7 @@ pub fn fits_in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation
     if feasible::check_all(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
         return false;
     }
-    let own_usage = Amount::from_footprint(&Footprint::from_resources(&allocation.allocated_resources));
+    let own_usage = ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&allocation.allocated_resources));
     node_row.used.minus(own_usage).exceeded_dimension(amount_on(ask, node), node_row.capacity).is_none()
 }
 

@@ -6,19 +6,19 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use nomadd_model::{Eligibility, Node, NodeId, NodeStatus, Text};
+use nomadd_model::{Eligibility, Node, NodeId, NodeStatus, SharedStr};
 use nomadd_state::{NodeChange, NodeRecord, NodeTable, State};
 
-use crate::rank::binpack::{Algorithm, Amount};
+use crate::rank::binpack::{Algorithm, ResourceAmount};
 use crate::rank::index::Entry;
 
 /// The node data that the placement loop reads.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
     /// The node's resources minus its reserved resources.
-    pub capacity: Amount,
+    pub capacity: ResourceAmount,
     /// The resources in use, including the current evaluation's changes.
-    pub used: Amount,
+    pub used: ResourceAmount,
     /// The number of allocations.
     pub allocations: u32,
     /// The maximum number of allocations; 0 means no limit.
@@ -34,7 +34,7 @@ pub struct Row {
 impl Row {
     /// The dimension that `ask` would exhaust, if any.
     #[inline]
-    pub fn exhausted_dimension(&self, ask: Amount) -> Option<&'static str> {
+    pub fn exhausted_dimension(&self, ask: ResourceAmount) -> Option<&'static str> {
         match self.used.exceeded_dimension(ask, self.capacity) {
             None if self.max_allocations > 0 && self.allocations >= self.max_allocations => {
                 Some("max allocation exceeded")
@@ -73,7 +73,7 @@ impl RowFlags {
 #[derive(Debug, Clone)]
 pub struct Class {
     /// The computed class, as blocked evaluations name it.
-    pub computed: Text,
+    pub computed: SharedStr,
     /// One of its nodes.
     pub sample: Arc<Node>,
     /// The index of its `Node::node_class`, by which metrics are grouped.
@@ -90,7 +90,7 @@ pub struct Fleet {
     flags: Vec<RowFlags>,
     classes: Vec<Class>,
     class_ids: HashMap<String, u32>,
-    node_classes: Vec<Text>,
+    node_classes: Vec<SharedStr>,
     ready_by_class: Vec<u32>,
     undo_log: Vec<(u32, Row)>,
     /// The node table that the rows were built from.
@@ -115,7 +115,7 @@ const MAX_SCORE_CACHES: usize = 4;
 #[derive(Debug, Default, Clone)]
 pub struct ScoreCache {
     algorithm: Algorithm,
-    ask: Amount,
+    ask: ResourceAmount,
     /// The score of each row, or NaN if it is not cached.
     pub scores: Vec<f64>,
 }
@@ -167,7 +167,7 @@ impl Fleet {
     }
 
     /// Takes the cached scores for an ask, or an empty entry. The caller must put it back afterwards.
-    pub fn take_score_cache(&mut self, algorithm: Algorithm, ask: Amount) -> ScoreCache {
+    pub fn take_score_cache(&mut self, algorithm: Algorithm, ask: ResourceAmount) -> ScoreCache {
         let cached = self
             .score_caches
             .iter()
@@ -237,7 +237,7 @@ impl Fleet {
     /// The class of a node. Unlike the computed class, this also covers driver health and host volumes.
     fn class_for_node(&mut self, node: &Arc<Node>) -> u32 {
         let computed = match node.computed_class.as_str() {
-            "" => Text::from(nomadd_state::class::computed_class(node)),
+            "" => SharedStr::from(nomadd_state::class::computed_class(node)),
             _ => node.computed_class.clone(),
         };
         let mut key = format!("{computed}\0{}\0{}\0{}\0", node.datacenter, node.node_pool, node.node_class);
@@ -289,7 +289,7 @@ impl Fleet {
         &self.classes
     }
     /// The node classes by number.
-    pub fn node_classes(&self) -> &[Text] {
+    pub fn node_classes(&self) -> &[SharedStr] {
         &self.node_classes
     }
     /// How many ready nodes each class has.
@@ -321,7 +321,7 @@ impl Fleet {
 
     /// Changes a row's usage for the current evaluation only.
     #[inline]
-    pub fn add_usage(&mut self, row: u32, amount: Amount, allocations: i32) {
+    pub fn add_usage(&mut self, row: u32, amount: ResourceAmount, allocations: i32) {
         if let Some(node_row) = self.rows.get_mut(row as usize) {
             self.undo_log.push((row, *node_row));
             node_row.changed = true;
@@ -351,10 +351,10 @@ pub fn is_ready(node: &Node) -> bool {
 }
 
 /// The resources of a node that are available to allocations.
-pub fn capacity(node: &Node) -> Amount {
+pub fn capacity(node: &Node) -> ResourceAmount {
     let (total, reserved) = (&node.node_resources, &node.reserved_resources);
     let subtract = |total: i64, reserved: u64| total.saturating_sub(i64::try_from(reserved).unwrap_or(i64::MAX)).max(0);
-    Amount {
+    ResourceAmount {
         cpu: subtract(total.cpu.cpu_shares, reserved.cpu.cpu_shares),
         memory: subtract(total.memory.memory_mb, reserved.memory.memory_mb),
         disk: subtract(total.disk.disk_mb, reserved.disk.disk_mb),
@@ -365,7 +365,7 @@ fn build_row(record: &NodeRecord, class: u32) -> Row {
     let (node, usage) = (record.node(), record.usage());
     Row {
         capacity: capacity(node),
-        used: Amount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
+        used: ResourceAmount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
         allocations: usage.allocations,
         max_allocations: u32::try_from(node.node_max_allocs).unwrap_or(0),
         class,

@@ -7,7 +7,7 @@ use nomadd_model::update::tasks_updated;
 use nomadd_model::{
     Allocation, AllocationId, AllocationMetric, AllocationStop, ClientStatus, Deployment, DeploymentId,
     DeploymentStatus, DeploymentStatusUpdate, DesiredStatus, EvaluationId, InPlaceUpdate, Job, JobType, NodeId,
-    Placement, PlacementBatch, Text,
+    Placement, PlacementBatch, SharedStr,
 };
 use nomadd_state::State;
 
@@ -18,7 +18,7 @@ use crate::feasible::ReadyNodes;
 use crate::fits;
 use crate::fleet::Fleet;
 use crate::ids::Random;
-use crate::placer::{Choice, PlacementRequest, PlacementRun, Placer};
+use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::classify::mark_terminal;
 use crate::reconcile::deployment::{self, text};
 use crate::reconcile::names::index_of;
@@ -70,7 +70,7 @@ pub(crate) fn process(
     let dependency_gate = DependencyGate::new(state, job.as_deref());
     let job_groups = job.iter().flat_map(|job| &job.task_groups).map(|group| (&group.name, group));
     let job_groups: HashMap<_, _> = job_groups.collect();
-    let mut results: Vec<(Text, GroupResult)> = Vec::new();
+    let mut results: Vec<(SharedStr, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
         report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
         reconnect::keep_unknown_until_node_ready(&cx, &mut allocations);
@@ -167,9 +167,9 @@ pub(crate) fn allocations_by_group(
     namespace: &str,
     job_id: &str,
     job: Option<&Job>,
-) -> Vec<(Text, Vec<Arc<Allocation>>)> {
-    let mut groups: Vec<(Text, Vec<Arc<Allocation>>)> = Vec::new();
-    let mut positions: HashMap<Text, usize> = HashMap::new();
+) -> Vec<(SharedStr, Vec<Arc<Allocation>>)> {
+    let mut groups: Vec<(SharedStr, Vec<Arc<Allocation>>)> = Vec::new();
+    let mut positions: HashMap<SharedStr, usize> = HashMap::new();
     for group in job.into_iter().flat_map(|job| &job.task_groups) {
         positions.insert(group.name.clone(), groups.len());
         groups.push((group.name.clone(), Vec::new()));
@@ -195,12 +195,12 @@ pub(crate) struct UpdateClassifier<'a> {
     state: &'a State,
     job: Option<&'a Job>,
     ask: Option<Ask<'a>>,
-    group_name: Text,
+    group_name: SharedStr,
     is_destructive_by_version: BTreeMap<(u64, u64), bool>,
 }
 
 impl<'a> UpdateClassifier<'a> {
-    pub(crate) fn new(state: &'a State, job: Option<&'a Job>, group_name: &Text) -> Self {
+    pub(crate) fn new(state: &'a State, job: Option<&'a Job>, group_name: &SharedStr) -> Self {
         Self { state, job, ask: None, group_name: group_name.clone(), is_destructive_by_version: BTreeMap::new() }
     }
 
@@ -240,7 +240,7 @@ fn prepare_deployment(
     job: Option<&Job>,
     report: &EvaluationReport<'_>,
     current: Option<&Deployment>,
-    results: &mut [(Text, GroupResult)],
+    results: &mut [(SharedStr, GroupResult)],
     context: &Context,
     ids: &mut Random,
 ) -> Option<Deployment> {
@@ -277,7 +277,10 @@ pub(crate) fn new_deployment(id: DeploymentId, job: &Job, priority: i64, context
 }
 
 /// Marks a deployment successful once all its groups are complete.
-fn finish_deployment(current: Option<&Deployment>, results: &[(Text, GroupResult)]) -> Option<DeploymentStatusUpdate> {
+fn finish_deployment(
+    current: Option<&Deployment>,
+    results: &[(SharedStr, GroupResult)],
+) -> Option<DeploymentStatusUpdate> {
     let current = current
         .filter(|deployment| deployment.status == DeploymentStatus::Running && !deployment.task_groups.is_empty())?;
     results.iter().all(|(_, result)| result.complete).then(|| deployment::success(current.id))
@@ -328,7 +331,7 @@ struct GroupPlacement<'a, 'b, 'c> {
 }
 
 /// Allocations that are stopping but still hold resources, by group and by the index in their name.
-type StoppingAllocations = HashMap<(Text, u64), Vec<Arc<Allocation>>>;
+type StoppingAllocations = HashMap<(SharedStr, u64), Vec<Arc<Allocation>>>;
 
 impl GroupPlacement<'_, '_, '_> {
     fn place(mut self, destructive: Vec<PendingPlacement>, mut to_place: Vec<PendingPlacement>) {
@@ -373,7 +376,7 @@ impl GroupPlacement<'_, '_, '_> {
         if let Some(metric) = failure {
             let eligibility = run.class_eligibility(self.placer);
             self.report.should_block = true;
-            self.report.record_failure(name, metric, eligibility, self.ask.escaped);
+            self.report.record_failure(name, metric, eligibility, self.ask.escapes_node_class);
         }
         let job_version = Some(self.ask.job.version).filter(|version| *version != self.report.plan.job_version);
         self.report
@@ -427,7 +430,11 @@ impl GroupPlacement<'_, '_, '_> {
 
     /// Places an allocation into the capacity of stopping allocations with the same name; the client starts it once
     /// they have stopped. This lets a job that is stopped and run again reuse its own ports.
-    fn place_after_stopping(&mut self, run: &mut PlacementRun<'_, '_>, request: &PlacementRequest) -> Option<Choice> {
+    fn place_after_stopping(
+        &mut self,
+        run: &mut PlacementRun<'_, '_>,
+        request: &PlacementRequest,
+    ) -> Option<NodeChoice> {
         let (state, job, group) = (self.state, self.ask.job, &self.ask.group.name);
         // Built once, because scanning the job's allocations for every placement would take quadratic time.
         let by_index = self.stopping_by_index.get_or_insert_with(|| {
@@ -483,7 +490,7 @@ impl GroupPlacement<'_, '_, '_> {
         &self,
         id: AllocationId,
         pending: &PendingPlacement,
-        choice: &Choice,
+        choice: &NodeChoice,
         node: NodeId,
     ) -> Placement {
         let tracker = pending.previous.as_ref().filter(|_| pending.reschedule).map(|previous| {
@@ -513,7 +520,7 @@ impl GroupPlacement<'_, '_, '_> {
 
 /// Groups placements by their shared fields. In large plans, placements with similar scores also share their metrics.
 struct Batches<'a, 'b> {
-    group_name: &'b Text,
+    group_name: &'b SharedStr,
     ask: &'b Ask<'a>,
     batches: Vec<PlacementBatch>,
     by_score: HashMap<u32, usize>,
@@ -521,11 +528,11 @@ struct Batches<'a, 'b> {
 }
 
 impl<'a, 'b> Batches<'a, 'b> {
-    fn new(group_name: &'b Text, ask: &'b Ask<'a>) -> Self {
+    fn new(group_name: &'b SharedStr, ask: &'b Ask<'a>) -> Self {
         Self { group_name, ask, batches: Vec::new(), by_score: HashMap::new(), individual_batch: None }
     }
 
-    fn add(&mut self, placement: Placement, choice: &Choice, run: &PlacementRun<'_, '_>, placer: &Placer<'_>) {
+    fn add(&mut self, placement: Placement, choice: &NodeChoice, run: &PlacementRun<'_, '_>, placer: &Placer<'_>) {
         let existing = match &placement.metrics {
             Some(_) => self.individual_batch,
             None => self.by_score.get(&score_bucket(choice.score)).copied(),

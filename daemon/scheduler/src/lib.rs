@@ -3,7 +3,7 @@
 //! `process` is a pure function of a state, an evaluation, a time and a seed. The server's workers call it on the
 //! compute pool. It never writes state, and `apply` rechecks its plans.
 
-use nomadd_model::{Evaluation, EvaluationStatus, Plan, PlanAnnotations, Text, Time, Trigger};
+use nomadd_model::{Evaluation, EvaluationStatus, Plan, PlanAnnotations, SharedStr, Time, Trigger};
 use nomadd_state::State;
 
 pub mod ask;
@@ -90,7 +90,7 @@ impl Scheduler {
             let mut evaluation = evaluation.clone();
             evaluation.status = EvaluationStatus::Failed;
             evaluation.status_description =
-                Text::from(format!("scheduler cannot handle '{}' evaluation reason", evaluation.triggered_by));
+                SharedStr::from(format!("scheduler cannot handle '{}' evaluation reason", evaluation.triggered_by));
             return Outcome { plan: None, evaluation, created: Vec::new(), annotations: None };
         }
         let job = state.job(&evaluation.namespace, &evaluation.job_id);

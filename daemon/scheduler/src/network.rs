@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use nomadd_model::{AllocatedResources, MAX_PORT, NetworkResource, Node, NodeNetworkAddress, Port, PortMapping, Text};
+use nomadd_model::{
+    AllocatedResources, MAX_PORT, NetworkResource, Node, NodeNetworkAddress, Port, PortMapping, SharedStr,
+};
 
 use crate::ids::Random;
 
@@ -25,7 +27,7 @@ pub struct PortTable {
 
 #[derive(Debug, Clone, Default)]
 struct Address {
-    ip: Text,
+    ip: SharedStr,
     alias: String,
     device: String,
     reserved: Vec<(i64, i64)>,
@@ -62,7 +64,7 @@ impl PortTable {
         for network in &resources.node_networks {
             for NodeNetworkAddress { address, alias, reserved_ports, .. } in &network.addresses {
                 addresses.push(Address {
-                    ip: Text::from(address),
+                    ip: SharedStr::from(address),
                     alias: alias.clone(),
                     device: network.device.clone(),
                     reserved: parse_ranges(reserved_ports),
@@ -74,7 +76,7 @@ impl PortTable {
         if addresses.is_empty() {
             for network in resources.networks.iter().filter(|network| !network.ip.is_empty()) {
                 addresses.push(Address {
-                    ip: Text::from(&network.ip),
+                    ip: SharedStr::from(&network.ip),
                     alias: "default".to_owned(),
                     device: network.device.clone(),
                     ..Address::default()
@@ -195,7 +197,7 @@ impl PortTable {
         }
         mappings.push(PortMapping {
             host_ip: address.ip.clone(),
-            label: Text::from(&port.label),
+            label: SharedStr::from(&port.label),
             to: port.to,
             value: port.value,
         });

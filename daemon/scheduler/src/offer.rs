@@ -14,7 +14,7 @@ use crate::device::DeviceTable;
 use crate::feasible::host_network;
 use crate::ids::Random;
 use crate::network::PortTable;
-use crate::rank::binpack::Amount;
+use crate::rank::binpack::ResourceAmount;
 
 /// The ports, cores and devices that are in use on a node.
 #[derive(Debug, Clone, Default)]
@@ -41,7 +41,7 @@ impl ResourceTable {
     }
 
     /// Assigns resources for one allocation of the group, or returns the exhausted dimension.
-    pub fn offer(
+    pub fn assign_resources(
         &mut self,
         ask: &Ask<'_>,
         node: &Node,
@@ -123,7 +123,7 @@ pub fn core_shares(node: &Node, cores: usize) -> i64 {
 }
 
 /// The resources that one allocation of the group uses on a node, including reserved cores.
-pub fn amount_on(ask: &Ask<'_>, node: &Node) -> Amount {
+pub fn amount_on(ask: &Ask<'_>, node: &Node) -> ResourceAmount {
     let mut amount = ask.amount;
     if ask.cores > 0 {
         amount.cpu += core_shares(node, ask.cores);

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use nomadd_model::{AllocatedResources, Allocation, AllocationId, AllocationMetric, Job, Text};
-use nomadd_state::{Footprint, State};
+use nomadd_model::{AllocatedResources, Allocation, AllocationId, AllocationMetric, Job, SharedStr};
+use nomadd_state::{ResourceFootprint, State};
 
 use crate::ask::Ask;
 use crate::feasible::volumes::PlannedVolumes;
@@ -16,7 +16,7 @@ use crate::feasible::{self, ReadyNodes};
 use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::offer::ResourceTable;
-use crate::rank::binpack::{Algorithm, Amount};
+use crate::rank::binpack::{Algorithm, ResourceAmount};
 
 mod metric;
 mod row_status;
@@ -37,19 +37,19 @@ pub struct Placer<'a> {
     job: &'a Job,
     algorithm: Algorithm,
     /// The rows of the job's allocations that count for anti-affinity, spreads and `distinct_*`, by group.
-    live_rows: BTreeMap<Text, BTreeMap<AllocationId, u32>>,
+    live_rows: BTreeMap<SharedStr, BTreeMap<AllocationId, u32>>,
     /// The rows of this plan's placements, which later groups must count.
     placed_rows: Vec<u32>,
     resource_tables: HashMap<u32, ResourceTable>,
     planned_resources: HashMap<u32, Vec<Arc<AllocatedResources>>>,
     /// The stops of this plan, and the volumes of its placements.
     planned_volumes: PlannedVolumes,
-    preempted: HashMap<(Text, Text, Text), i64>,
+    preempted: HashMap<(SharedStr, SharedStr, SharedStr), i64>,
 }
 
 /// The selected node and the resources assigned on it.
 #[derive(Debug, Clone)]
-pub struct Choice {
+pub struct NodeChoice {
     /// The node's row.
     pub row: u32,
     /// The index in the allocation's name.
@@ -88,7 +88,7 @@ impl<'a> Placer<'a> {
             feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool_algorithm| &**pool_algorithm));
         let algorithm_name = pool_algorithm
             .map_or_else(|| configuration.scheduler_algorithm.clone(), |algorithm_name| algorithm_name.to_string());
-        let mut live_rows: BTreeMap<Text, BTreeMap<AllocationId, u32>> = BTreeMap::new();
+        let mut live_rows: BTreeMap<SharedStr, BTreeMap<AllocationId, u32>> = BTreeMap::new();
         for allocation in state.allocations_by_job(&job.namespace, &job.id) {
             if let Some(row) = fleet.find(allocation.node_id).filter(|_| is_live(allocation)) {
                 live_rows.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
@@ -152,8 +152,9 @@ impl<'a> Placer<'a> {
         if !self.state.holds_resources(allocation) {
             return;
         }
-        let amount = Amount::from_footprint(&Footprint::from_resources(&allocation.allocated_resources));
-        let (amount, count) = if add { (amount, 1) } else { (Amount::default().minus(amount), -1) };
+        let amount =
+            ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&allocation.allocated_resources));
+        let (amount, count) = if add { (amount, 1) } else { (ResourceAmount::default().minus(amount), -1) };
         self.fleet.add_usage(row, amount, count);
         self.resource_tables.remove(&row);
     }
@@ -194,7 +195,7 @@ impl<'a> Placer<'a> {
         }
         let Some(node) = self.fleet.node(row).cloned() else { return Ok(None) };
         let mut random = self.random.clone();
-        let offer = self.resource_table(row).map(|table| table.offer(ask, &node, &mut random));
+        let offer = self.resource_table(row).map(|table| table.assign_resources(ask, &node, &mut random));
         self.random = random;
         let resources = offer.unwrap_or_else(|| Err("missing network".to_owned()))?;
         self.planned_resources.entry(row).or_default().push(resources.clone());
@@ -210,7 +211,7 @@ impl<'a> Placer<'a> {
     }
 }
 
-fn group_key(allocation: &Allocation) -> (Text, Text, Text) {
+fn group_key(allocation: &Allocation) -> (SharedStr, SharedStr, SharedStr) {
     (allocation.namespace.clone(), allocation.job_id.clone(), allocation.task_group.clone())
 }
 

@@ -6,11 +6,11 @@ use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 
 use nomadd_model::{Allocation, JobType, SchedulerConfiguration};
-use nomadd_state::{Footprint, State};
+use nomadd_state::{ResourceFootprint, State};
 
 use crate::offer::amount_on;
-use crate::placer::{Choice, PlacementRequest, PlacementRun, Placer};
-use crate::rank::binpack::{self, Amount};
+use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
+use crate::rank::binpack::{self, ResourceAmount};
 
 /// The minimum priority difference between the job and a victim.
 const MIN_PRIORITY_DELTA: i64 = 10;
@@ -35,13 +35,17 @@ pub fn is_enabled(configuration: &SchedulerConfiguration, kind: JobType) -> bool
 struct Victim {
     allocation: Arc<Allocation>,
     priority: i64,
-    amount: Amount,
+    amount: ResourceAmount,
     /// How many allocations of its group may be evicted at once; 0 means no limit.
     max_parallel_evictions: i64,
 }
 
 /// Places an allocation on the node where preemption costs least.
-pub fn place(run: &mut PlacementRun<'_, '_>, placer: &mut Placer<'_>, request: &PlacementRequest) -> Option<Choice> {
+pub fn place(
+    run: &mut PlacementRun<'_, '_>,
+    placer: &mut Placer<'_>,
+    request: &PlacementRequest,
+) -> Option<NodeChoice> {
     let state = placer.state;
     if !is_enabled(state.scheduler_configuration(), run.ask.job.kind) {
         return None;
@@ -67,7 +71,7 @@ pub fn place_on(
     placer: &mut Placer<'_>,
     request: &PlacementRequest,
     row: u32,
-) -> Option<Choice> {
+) -> Option<NodeChoice> {
     if !is_enabled(placer.state.scheduler_configuration(), run.ask.job.kind) {
         return None;
     }
@@ -92,7 +96,7 @@ fn victims_on(run: &PlacementRun<'_, '_>, placer: &Placer<'_>, row: u32) -> Opti
     let free = node_row.capacity.minus(node_row.used);
     let preempted_count = |victim: &Victim| placer.preempted_count(&victim.allocation);
     let victims = choose_victims(amount, free, candidates, &preempted_count)?;
-    let freed = victims.iter().fold(Amount::default(), |sum, victim| sum.plus(victim.amount));
+    let freed = victims.iter().fold(ResourceAmount::default(), |sum, victim| sum.plus(victim.amount));
     let used = node_row.used.minus(freed).plus(amount);
     let binpack_score = binpack::fit_score(placer.algorithm(), used, node_row.capacity);
     let score = match victims.is_empty() {
@@ -109,7 +113,7 @@ fn evict_and_place(
     request: &PlacementRequest,
     row: u32,
     mut victims: Vec<Victim>,
-) -> Option<Choice> {
+) -> Option<NodeChoice> {
     for victim in &victims {
         run.stop(placer, &victim.allocation);
     }
@@ -152,9 +156,9 @@ fn spare_unneeded(
     run: &mut PlacementRun<'_, '_>,
     placer: &mut Placer<'_>,
     request: &PlacementRequest,
-    mut choice: Choice,
+    mut choice: NodeChoice,
     victims: &mut Vec<Victim>,
-) -> Option<Choice> {
+) -> Option<NodeChoice> {
     let row = choice.row;
     for index in (0..victims.len().saturating_sub(1)).rev() {
         if let Some(resources) = &choice.resources {
@@ -179,7 +183,7 @@ fn spare_unneeded(
 
 /// Whether the victim holds a port, core or device.
 fn holds_exclusive(victim: &Victim) -> bool {
-    let footprint = Footprint::from_resources(&victim.allocation.allocated_resources);
+    let footprint = ResourceFootprint::from_resources(&victim.allocation.allocated_resources);
     !(footprint.ports.is_empty() && footprint.cores.is_empty() && footprint.devices.is_empty())
 }
 
@@ -208,7 +212,7 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
     Some(Victim {
         allocation: allocation.clone(),
         priority: job.priority,
-        amount: Amount::from_footprint(&Footprint::from_resources(&allocation.allocated_resources)),
+        amount: ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&allocation.allocated_resources)),
         max_parallel_evictions: group
             .and_then(|group| group.migrate.as_ref())
             .map_or(0, |migrate| migrate.max_parallel),
@@ -218,12 +222,12 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
 /// Chooses victims by priority, and then by how closely they match the shortfall. Returns `None` if they do not free
 /// enough.
 fn choose_victims(
-    ask: Amount,
-    mut free: Amount,
+    ask: ResourceAmount,
+    mut free: ResourceAmount,
     candidates: Vec<Victim>,
     preempted_count: &dyn Fn(&Victim) -> i64,
 ) -> Option<Vec<Victim>> {
-    let is_enough = |free: Amount| Amount::default().exceeded_dimension(ask, free).is_none();
+    let is_enough = |free: ResourceAmount| ResourceAmount::default().exceeded_dimension(ask, free).is_none();
     let mut needed = ask;
     let mut chosen: Vec<Victim> = Vec::new();
     let mut remaining = candidates;
@@ -261,7 +265,7 @@ fn choose_victims(
     Some(chosen)
 }
 
-fn resource_distance(ask: Amount, victim: &Victim, preempted_count: i64) -> f64 {
+fn resource_distance(ask: ResourceAmount, victim: &Victim, preempted_count: i64) -> f64 {
     let relative_gap = |ask: i64, used: i64| if ask > 0 { (ask - used) as f64 / ask as f64 } else { 0.0 };
     let amount = victim.amount;
     let (cpu, memory, disk) = (
@@ -284,14 +288,14 @@ mod tests {
         Victim {
             allocation: Arc::new(Allocation { name: name.into(), ..Allocation::default() }),
             priority,
-            amount: Amount { cpu, memory, disk: 0 },
+            amount: ResourceAmount { cpu, memory, disk: 0 },
             max_parallel_evictions: 0,
         }
     }
 
     fn chosen_names(cpu: i64, free: i64, candidates: Vec<Victim>) -> Option<Vec<String>> {
-        let free = Amount { cpu: free, memory: 10_000, disk: 10_000 };
-        let victims = choose_victims(Amount { cpu, memory: 0, disk: 0 }, free, candidates, &|_| 0)?;
+        let free = ResourceAmount { cpu: free, memory: 10_000, disk: 10_000 };
+        let victims = choose_victims(ResourceAmount { cpu, memory: 0, disk: 0 }, free, candidates, &|_| 0)?;
         Some(victims.iter().map(|victim| victim.allocation.name.to_string()).collect())
     }
 

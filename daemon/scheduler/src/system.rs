@@ -20,7 +20,7 @@ use crate::feasible;
 use crate::fleet::Fleet;
 use crate::generic::{UpdateClassifier, allocations_by_group, new_deployment};
 use crate::ids::Random;
-use crate::placer::{Choice, PlacementRequest, PlacementRun, Placer};
+use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::canary::is_canary;
 use crate::reconcile::classify::{self, is_expired, is_healthy, is_terminal, mark_terminal, needs_reconnect};
 use crate::reconcile::deployment::{self, strategy};
@@ -457,7 +457,7 @@ impl SystemGroup<'_, '_, '_> {
             let mut metric = run.metric(self.placer);
             metric.coalesced_failures = (exhausted - 1).max(0);
             let eligibility = run.class_eligibility(self.placer);
-            self.report.record_failure(&group.name, metric, eligibility, self.ask.escaped);
+            self.report.record_failure(&group.name, metric, eligibility, self.ask.escapes_node_class);
             // Nodes that the constraints exclude are no reason to block.
             self.report.should_block |= exhausted > 0;
         }
@@ -515,7 +515,7 @@ impl SystemGroup<'_, '_, '_> {
         run: &mut PlacementRun<'_, '_>,
         row: u32,
         request: &PlacementRequest,
-    ) -> Option<Choice> {
+    ) -> Option<NodeChoice> {
         let placer = &mut *self.placer;
         let stopping = self.stopping.remove(&placer.fleet.node(row)?.id).unwrap_or_default();
         stopping.iter().for_each(|allocation| run.stop(placer, allocation));

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, ClientStatus, DependencyState, Deployment, DeploymentStatus, EvaluationId, EvaluationStatus, Job, Node,
-    NodeId, NodeStatus, TaskEventKind, TaskGroup, TaskStatus, Text,
+    NodeId, NodeStatus, SharedStr, TaskEventKind, TaskGroup, TaskStatus,
 };
-use nomadd_state::{Gates, State};
+use nomadd_state::{DependencyGates, State};
 
 use crate::ask::Ask;
 use crate::feasible;
@@ -35,7 +35,7 @@ const MAX_OFFERS_TRIED: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Explanation {
     /// The group, or empty for the whole job.
-    pub group: Text,
+    pub group: SharedStr,
     /// A one-sentence summary.
     pub summary: String,
     /// The causes, most important first.
@@ -61,13 +61,13 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
         return explanations;
     }
     explanations.extend(explain_evaluations(state, job));
-    let gates = state.gates(job);
+    let gates = state.dependency_gates(job);
     let fleet = Fleet::new(state);
     let by_group: BTreeMap<_, _> =
         allocations_by_group(state, &job.namespace, &job.id, Some(job)).into_iter().collect();
     let evaluations = state.evaluations_by_job(&job.namespace, &job.id);
     let blocked = evaluations.filter(|evaluation| evaluation.status == EvaluationStatus::Blocked);
-    let blocked: BTreeSet<&Text> = blocked.flat_map(|evaluation| evaluation.failed_tg_allocs.keys()).collect();
+    let blocked: BTreeSet<&SharedStr> = blocked.flat_map(|evaluation| evaluation.failed_tg_allocs.keys()).collect();
     for group in &job.task_groups {
         let allocations = by_group.get(&group.name).map_or(&[][..], Vec::as_slice);
         let status = GroupStatus { allocations, is_blocked: blocked.contains(&group.name) };
@@ -115,7 +115,7 @@ fn explain_group(
     fleet: &Fleet,
     job: &Job,
     group: &TaskGroup,
-    gates: &Gates,
+    gates: &DependencyGates,
     status: GroupStatus<'_>,
 ) -> Option<Explanation> {
     let GroupStatus { allocations, is_blocked } = status;
@@ -411,7 +411,7 @@ fn offer_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTree
     let mut offer_error = |node: &Node| {
         let allocated = state.allocations_by_node(node.id).filter(|allocation| state.holds_resources(allocation));
         ResourceTable::new(node, allocated.map(|allocation| &*allocation.allocated_resources))
-            .offer(ask, node, &mut random)
+            .assign_resources(ask, node, &mut random)
             .err()
     };
     nodes.iter().take(MAX_OFFERS_TRIED).map(|node| offer_error(node)).collect()

@@ -38,7 +38,7 @@ pub use roles::{delete_role, put_role};
 pub use tokens::{delete_token, put_token, with_role_names};
 
 /// The status of a write that belongs to the authoritative region. The error's message is that region's name.
-pub const MISDIRECTED: u16 = 421;
+pub const MISDIRECTED_REQUEST: u16 = 421;
 
 const MAX_NAME_BYTES: usize = 128;
 const MAX_DESCRIPTION_BYTES: usize = 256;
@@ -65,7 +65,7 @@ pub(crate) fn upstream_region(server: &Server) -> Option<&str> {
 
 fn require_authoritative_region(server: &Server) -> EndpointResult<()> {
     require_enabled(server)?;
-    upstream_region(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED, region)))
+    upstream_region(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED_REQUEST, region)))
 }
 
 /// Locks out other ACL writes, and returns a state that contains all earlier ones.
@@ -84,10 +84,12 @@ async fn delete(server: &Server, objects: AclDelete) -> EndpointResult<u64> {
     Ok(server.commit(Command::AclDelete(objects)).await?.index)
 }
 
-/// Uses the system's random source, because these IDs include secrets and the runtime's seeds are predictable.
+/// Uses the system's random source, because these IDs include secrets and the runtime's random source is predictable.
 fn random_id() -> EndpointResult<ObjectId> {
     let mut bytes = [0; 16];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| EndpointError::refused("the system's random source failed"))?;
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| EndpointError::server_error("the system's random source failed"))?;
     Ok(ObjectId::from_random(bytes))
 }
 

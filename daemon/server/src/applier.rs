@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use nomadd_model::{AllocationId, AllocationStop, Evaluation, EvaluationId, PlacementBatch, Plan, PlanResult, Trigger};
 use nomadd_raft::Raft;
 use nomadd_rpc::encode;
-use nomadd_runtime::Seeds;
-use nomadd_state::{Command, JobKey, PlanResults, Response, State};
+use nomadd_runtime::RandomSource;
+use nomadd_state::{Command, NamespacedKey, PlanResults, Response, State};
 
 use crate::batch::BatchWriter;
 use crate::evaluation;
@@ -24,7 +24,7 @@ pub(crate) struct Submission {
 /// Writes plans.
 pub(crate) struct PlanWriter {
     pub(crate) raft: Raft,
-    pub(crate) seeds: Seeds,
+    pub(crate) random: RandomSource,
 }
 
 impl BatchWriter for PlanWriter {
@@ -64,12 +64,12 @@ impl BatchWriter for PlanWriter {
             evaluations.extend(follow_ups);
             for preemption in &plan.preemptions {
                 if let Some(victim) = state.allocation(preemption.id) {
-                    victims.insert(JobKey::new(&victim.namespace, &victim.job_id));
+                    victims.insert(NamespacedKey::new(&victim.namespace, &victim.job_id));
                 }
             }
             plans.push(plan);
         }
-        evaluations.extend(evaluations_of_victims(&state, &victims, &self.seeds));
+        evaluations.extend(evaluations_of_victims(&state, &victims, &self.random));
         metrics::counter!("nomad.nomad.rpc.plan_write").increment(count as u64);
         (Command::PlanResults(PlanResults { plans, evaluations }), count)
     }
@@ -137,9 +137,9 @@ pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
     })
 }
 
-fn evaluations_of_victims(state: &State, victims: &BTreeSet<JobKey>, seeds: &Seeds) -> Vec<Evaluation> {
+fn evaluations_of_victims(state: &State, victims: &BTreeSet<NamespacedKey>, random: &RandomSource) -> Vec<Evaluation> {
     let jobs = victims.iter().filter_map(|key| state.job(&key.namespace, &key.id));
-    jobs.map(|job| evaluation::for_job(job, Trigger::Preemption, EvaluationId::from_random(seeds.id()))).collect()
+    jobs.map(|job| evaluation::for_job(job, Trigger::Preemption, EvaluationId::from_random(random.id()))).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use nomadd_raft::{Committed, ProposeError, Raft};
+use nomadd_raft::{CommitResult, ProposeError, Raft};
 use nomadd_state::{Command, Response};
 use tokio::sync::{mpsc, oneshot};
 
@@ -86,7 +86,7 @@ fn shutdown_error() -> EndpointError {
 }
 
 struct PendingWrite<B: BatchWriter> {
-    write: Pin<Box<dyn Future<Output = Result<Committed, ProposeError>> + Send>>,
+    write: Pin<Box<dyn Future<Output = Result<CommitResult, ProposeError>> + Send>>,
     responders: Vec<Responder<B::Output>>,
     metadata: B::Metadata,
 }
@@ -162,7 +162,7 @@ async fn poll_once<T>(future: &mut Pin<Box<dyn Future<Output = T> + Send>>) -> O
 fn complete_oldest<B: BatchWriter>(
     writer: &mut B,
     in_flight: &mut VecDeque<PendingWrite<B>>,
-    outcome: Result<Committed, ProposeError>,
+    outcome: Result<CommitResult, ProposeError>,
 ) {
     if let Some(oldest) = in_flight.pop_front() {
         respond(writer, outcome, oldest.responders, oldest.metadata);
@@ -171,12 +171,12 @@ fn complete_oldest<B: BatchWriter>(
 
 fn respond<B: BatchWriter>(
     writer: &mut B,
-    outcome: Result<Committed, ProposeError>,
+    outcome: Result<CommitResult, ProposeError>,
     responders: Vec<Responder<B::Output>>,
     metadata: B::Metadata,
 ) {
     let rejection = match outcome {
-        Ok(Committed { index, response, .. }) => match response {
+        Ok(CommitResult { index, response, .. }) => match response {
             Response::Refused(reason) => EndpointError::from(reason),
             response => {
                 let results = writer.outputs(index, response, metadata);

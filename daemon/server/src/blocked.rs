@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nomadd_model::{Duration, Evaluation, EvaluationId, NodeId, Text, Time, Trigger};
-use nomadd_state::JobKey;
+use nomadd_model::{Duration, Evaluation, EvaluationId, NodeId, SharedStr, Time, Trigger};
+use nomadd_state::NamespacedKey;
 
 use crate::broker::job_key;
 
@@ -52,11 +52,11 @@ struct ConflictBackoff {
 #[derive(Debug, Default)]
 pub struct BlockedEvaluations {
     evaluations: BTreeMap<EvaluationId, Arc<Evaluation>>,
-    by_job: BTreeMap<(JobKey, NodeId), EvaluationId>,
+    by_job: BTreeMap<(NamespacedKey, NodeId), EvaluationId>,
     escaped: BTreeSet<EvaluationId>,
-    class_changes: BTreeMap<Text, (u64, Time)>,
+    class_changes: BTreeMap<SharedStr, (u64, Time)>,
     node_changes: BTreeMap<NodeId, (u64, Time)>,
-    conflicts: BTreeMap<JobKey, ConflictBackoff>,
+    conflicts: BTreeMap<NamespacedKey, ConflictBackoff>,
     last_pruned: Time,
 }
 
@@ -95,7 +95,7 @@ impl BlockedEvaluations {
     }
 
     /// Unblocks evaluations after a node of this class joined, became ready or gained capacity at `index`.
-    pub fn unblock(&mut self, node: NodeId, class: &Text, index: u64, now: Time) -> Vec<Action> {
+    pub fn unblock(&mut self, node: NodeId, class: &SharedStr, index: u64, now: Time) -> Vec<Action> {
         self.prune(now);
         record_change(&mut self.class_changes, class.clone(), index, now);
         record_change(&mut self.node_changes, node, index, now);
@@ -128,7 +128,7 @@ impl BlockedEvaluations {
     }
 
     /// Stops tracking a job that is fully placed, stopped or purged. Returns its blocked evaluations.
-    pub fn untrack(&mut self, key: &JobKey) -> Vec<Arc<Evaluation>> {
+    pub fn untrack(&mut self, key: &NamespacedKey) -> Vec<Arc<Evaluation>> {
         self.conflicts.remove(key);
         let from = (key.clone(), NodeId::NONE);
         let ids: Vec<_> = self.by_job.range(from..).take_while(|((job, _), _)| job == key).map(|(_, id)| *id).collect();
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(blocked.block(Arc::clone(&on_node), Time(1)), []);
         assert_eq!(blocked.block(Arc::clone(&on_other_node), Time(1)), []);
         assert_eq!(blocked.unblock(NODE, &"v1:x".into(), 6, Time(1)), [Action::Enqueue(on_node)]);
-        assert_eq!(blocked.untrack(&JobKey::new(&"default".into(), &"a".into())), [on_other_node]);
+        assert_eq!(blocked.untrack(&NamespacedKey::new(&"default".into(), &"a".into())), [on_other_node]);
     }
 
     #[test]

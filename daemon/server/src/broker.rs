@@ -10,8 +10,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nomadd_model::{Duration, Evaluation, EvaluationId, EvaluationStatus, Text, Time};
-use nomadd_state::JobKey;
+use nomadd_model::{Duration, Evaluation, EvaluationId, EvaluationStatus, SharedStr, Time};
+use nomadd_state::NamespacedKey;
 
 /// The timeouts and limits of delivery.
 #[derive(Clone, Copy, Debug)]
@@ -123,7 +123,7 @@ type ReadyKey = (bool, Reverse<i64>, u64, EvaluationId);
 pub struct Broker {
     limits: Limits,
     tracked: BTreeMap<EvaluationId, TrackedEvaluation>,
-    jobs: BTreeMap<JobKey, JobSlot>,
+    jobs: BTreeMap<NamespacedKey, JobSlot>,
     ready: BTreeSet<ReadyKey>,
     delayed: BTreeSet<(Time, EvaluationId)>,
     timeouts: BTreeSet<(Time, EvaluationId)>,
@@ -181,7 +181,7 @@ impl Broker {
     }
 
     /// [`Self::dequeue`] among the evaluations of these scheduler types; of all types if `kinds` is empty.
-    pub fn dequeue_matching(&mut self, kinds: &[Text], now: Now) -> Option<Delivery> {
+    pub fn dequeue_matching(&mut self, kinds: &[SharedStr], now: Now) -> Option<Delivery> {
         let is_enabled = |(.., id): &&ReadyKey| {
             kinds.is_empty() || self.tracked.get(id).is_some_and(|tracked| kinds.contains(&tracked.evaluation.kind))
         };
@@ -316,7 +316,7 @@ impl Broker {
     }
 
     /// Ready evaluations by type of scheduler.
-    pub fn ready_by_kind(&self) -> BTreeMap<Text, usize> {
+    pub fn ready_by_kind(&self) -> BTreeMap<SharedStr, usize> {
         let mut counts = BTreeMap::new();
         for (.., id) in &self.ready {
             if let Some(tracked) = self.tracked.get(id) {
@@ -401,7 +401,7 @@ impl Broker {
     }
 
     /// Frees the job's slot if `id` holds it.
-    fn release(&mut self, id: EvaluationId, key: &JobKey) -> Vec<Action> {
+    fn release(&mut self, id: EvaluationId, key: &NamespacedKey) -> Vec<Action> {
         let Some(slot) = self.jobs.get_mut(key) else { return Vec::new() };
         if slot.current != Some(id) {
             if slot.current.is_none() && slot.pending.is_empty() {
@@ -464,8 +464,8 @@ fn pop_due(timers: &mut BTreeSet<(Time, EvaluationId)>, now: Time) -> Option<Eva
 }
 
 /// The key of an evaluation's job.
-pub fn job_key(evaluation: &Evaluation) -> JobKey {
-    JobKey::new(&evaluation.namespace, &evaluation.job_id)
+pub fn job_key(evaluation: &Evaluation) -> NamespacedKey {
+    NamespacedKey::new(&evaluation.namespace, &evaluation.job_id)
 }
 /// Whether an evaluation was blocked before. All blocked evaluations are woken whenever capacity frees up, and most
 /// block again. If thousands of them were queued ahead of new evaluations, a busy cluster would never process those.

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nomadd_gossip::{Gossip, Member, Status};
-use nomadd_model::{NodeId, Text, Time};
+use nomadd_model::{NodeId, SharedStr, Time};
 use nomadd_raft::{MembershipError, ServerId};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, RpcError, ServerHelloRequest, ServerHelloResponse};
@@ -49,9 +49,9 @@ pub struct GossipServer {
     /// Its Raft ID.
     pub id: ServerId,
     /// `NAME.REGION`.
-    pub name: Text,
+    pub name: SharedStr,
     /// Its region.
-    pub region: Text,
+    pub region: SharedStr,
     /// `HOST:PORT` of its RPC port.
     pub rpc_address: String,
     /// Its `bootstrap_expect`.
@@ -62,7 +62,7 @@ pub struct GossipServer {
 
 /// Parses the tags of a gossip member; `None` if it is not a server.
 pub fn parse_server(member: &Member) -> Option<GossipServer> {
-    let tag = |name: &str| member.tags.get(name).map(Text::as_ref);
+    let tag = |name: &str| member.tags.get(name).map(SharedStr::as_ref);
     if tag("role") != Some("nomad") {
         return None;
     }

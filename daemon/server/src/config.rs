@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use nomadd_model::{Duration, Redacted, SchedulerConfiguration, Text};
+use nomadd_model::{Duration, Redacted, SchedulerConfiguration, SharedStr};
 use nomadd_rpc::Dial;
 use serde_json::Value;
 
@@ -17,17 +17,17 @@ pub type DriverCheck = Arc<dyn Fn(&str, &Value) -> Result<(), String> + Send + S
 #[derive(Clone)]
 pub struct Config {
     /// The region.
-    pub region: Text,
+    pub region: SharedStr,
     /// The datacenter of this agent.
-    pub datacenter: Text,
+    pub datacenter: SharedStr,
     /// The name of this server, without the region.
-    pub name: Text,
+    pub name: SharedStr,
     /// The ID of this server, a UUID.
-    pub id: Text,
+    pub id: SharedStr,
     /// The advertised RPC address, such as `10.0.0.1:4647`.
-    pub rpc_address: Text,
+    pub rpc_address: SharedStr,
     /// The version that this server advertises.
-    pub version: Text,
+    pub version: SharedStr,
     /// `bootstrap_expect`: how many servers form a new cluster. With 0, this server waits for a leader to add it.
     pub bootstrap_expect: u32,
     /// The Autopilot configuration of a new cluster.
@@ -93,7 +93,7 @@ pub struct AclConfig {
     /// Whether requests need a token.
     pub enabled: bool,
     /// The region in which policies, roles, auth methods and global tokens are written; empty for this region.
-    pub authoritative_region: Text,
+    pub authoritative_region: SharedStr,
     /// A management token of the authoritative region, which other regions use for replication.
     pub replication_token: Redacted<String>,
     /// The minimum TTL of an expiring token.
@@ -110,7 +110,7 @@ impl Default for AclConfig {
     fn default() -> Self {
         Self {
             enabled: false,
-            authoritative_region: Text::default(),
+            authoritative_region: SharedStr::default(),
             replication_token: Redacted::default(),
             min_token_ttl: Duration::from_secs(60),
             max_token_ttl: Duration::from_secs(24 * 3600),

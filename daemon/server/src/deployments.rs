@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use nomadd_model::{
     AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DeploymentUpdateResponse,
-    Evaluation, EvaluationId, Text,
+    Evaluation, EvaluationId, SharedStr,
 };
 use nomadd_scheduler::reconcile::deployment::{running_description, text};
 use nomadd_state::{Command, DeploymentAllocHealth, DeploymentPromote, DeploymentStatusSet, State};
@@ -70,13 +70,13 @@ pub async fn promote(
     server: &Server,
     _caller: &Caller,
     id: DeploymentId,
-    groups: Option<Vec<Text>>,
+    groups: Option<Vec<SharedStr>>,
 ) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find_deployment(&state, id)?;
     require_active(deployment, "promote")?;
     if groups.as_ref().is_some_and(Vec::is_empty) {
-        return Err(EndpointError::refused("no canaries to promote: set All, or name the task groups in Groups"));
+        return Err(EndpointError::server_error("no canaries to promote: set All, or name the task groups in Groups"));
     }
     let evaluation = evaluation_of_deployment(server, &state, deployment);
     let eval_id = eval_id_or_none(evaluation.as_ref());
@@ -96,7 +96,7 @@ pub async fn unblock(
     let deployment = find_deployment(&state, id)?;
     require_active(deployment, "unblock")?;
     if deployment.status != DeploymentStatus::Blocked {
-        return Err(EndpointError::refused(format!(
+        return Err(EndpointError::server_error(format!(
             "can't unblock {} deployment: only multiregion deployments become blocked; use promote or resume",
             deployment.status
         )));
@@ -131,7 +131,7 @@ pub async fn set_health(
             stored.ok_or_else(|| EndpointError::not_found(format!("unknown alloc {:?}", allocation_id.to_string())))?;
         if stored.deployment_id != id {
             let text = format!("alloc {:?} is not part of deployment {:?}", allocation_id.to_string(), id.to_string());
-            return Err(EndpointError::refused(text));
+            return Err(EndpointError::server_error(text));
         }
     }
     let evaluation = evaluation_of_deployment(server, &state, deployment);
@@ -188,5 +188,5 @@ fn require_active(deployment: &Deployment, action: &str) -> EndpointResult<()> {
     if deployment.status.is_active() {
         return Ok(());
     }
-    Err(EndpointError::refused(format!("can't {action} terminal deployment")))
+    Err(EndpointError::server_error(format!("can't {action} terminal deployment")))
 }

@@ -29,7 +29,7 @@ impl EndpointError {
         Self::new(404, message)
     }
     /// 500: Nomad's status for any request that a server rejects.
-    pub fn refused(message: impl Into<String>) -> Self {
+    pub fn server_error(message: impl Into<String>) -> Self {
         Self::new(500, message)
     }
     /// 500: this server is not the leader, or there is none.
@@ -44,6 +44,6 @@ impl EndpointError {
 
 impl From<Refused> for EndpointError {
     fn from(refused: Refused) -> Self {
-        Self::refused(refused.to_string())
+        Self::server_error(refused.to_string())
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use nomadd_model::{Duration, Evaluation, EvaluationId, EvaluationStatus, Job, Node, NodeStatus, Text, Time, Trigger};
-use nomadd_runtime::Seeds;
+use nomadd_model::{
+    Duration, Evaluation, EvaluationId, EvaluationStatus, Job, Node, NodeStatus, SharedStr, Time, Trigger,
+};
+use nomadd_runtime::RandomSource;
 use nomadd_scheduler::feasible::is_in_scope;
-use nomadd_state::{JobKey, State, is_parent, job_is_finished};
+use nomadd_state::{NamespacedKey, State, is_parent, job_is_finished};
 
 /// A new evaluation of a job. Indexes and times are set when it is applied.
 pub fn for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
@@ -15,7 +17,7 @@ pub fn for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
         job_id: job.id.clone(),
         job_modify_index: job.job_modify_index,
         priority: job.priority,
-        kind: Text::from(job.kind.as_str()),
+        kind: SharedStr::from(job.kind.as_str()),
         triggered_by: trigger,
         status: EvaluationStatus::Pending,
         ..Evaluation::default()
@@ -24,7 +26,7 @@ pub fn for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
 
 /// A new evaluation for a job key. The job may have been purged, in which case the scheduler stops its remaining
 /// allocations.
-pub fn for_job_key(state: &State, key: &JobKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
+pub fn for_job_key(state: &State, key: &NamespacedKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
     match state.job(&key.namespace, &key.id) {
         Some(job) => for_job(job, trigger, id),
         None => Evaluation {
@@ -40,29 +42,29 @@ pub fn for_job_key(state: &State, key: &JobKey, trigger: Trigger, id: Evaluation
 }
 
 /// A new evaluation ID.
-pub fn new_id(seeds: &Seeds) -> EvaluationId {
-    EvaluationId::from_random(seeds.id())
+pub fn new_id(random: &RandomSource) -> EvaluationId {
+    EvaluationId::from_random(random.id())
 }
 
 /// Evaluations for all jobs affected by a node change: those with allocations on it, and the system jobs of its
 /// datacenter and pool.
-pub fn for_node(state: &State, node: &Node, seeds: &Seeds) -> Vec<Evaluation> {
+pub fn for_node(state: &State, node: &Node, random: &RandomSource) -> Vec<Evaluation> {
     let mut evaluations = Vec::new();
     let mut seen = BTreeSet::new();
-    let new_evaluation = |key: &JobKey| Evaluation {
+    let new_evaluation = |key: &NamespacedKey| Evaluation {
         node_id: node.id,
         node_modify_index: node.modify_index,
-        ..for_job_key(state, key, Trigger::NodeUpdate, new_id(seeds))
+        ..for_job_key(state, key, Trigger::NodeUpdate, new_id(random))
     };
     for allocation in state.allocations_by_node(node.id).filter(|allocation| !allocation.client_status.is_terminal()) {
-        let key = JobKey::new(&allocation.namespace, &allocation.job_id);
+        let key = NamespacedKey::new(&allocation.namespace, &allocation.job_id);
         if !seen.contains(&key) {
             evaluations.push(new_evaluation(&key));
             seen.insert(key);
         }
     }
     for job in state.jobs().filter(|job| runs_on_new_nodes(job) && is_in_scope(job, node)) {
-        let key = JobKey::new(&job.namespace, &job.id);
+        let key = NamespacedKey::new(&job.namespace, &job.id);
         if !seen.contains(&key) {
             evaluations.push(new_evaluation(&key));
         }
@@ -77,19 +79,19 @@ fn runs_on_new_nodes(job: &Job) -> bool {
 }
 
 /// Evaluations for jobs that have allocations on down nodes and no open evaluation.
-pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
+pub fn for_down_nodes(state: &State, random: &RandomSource) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
     let allocations = down.flat_map(|node| state.allocations_by_node(node.id));
     let live = allocations.filter(|allocation| !allocation.client_status.is_terminal());
-    let mut keys: BTreeSet<JobKey> =
-        live.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)).collect();
+    let mut keys: BTreeSet<NamespacedKey> =
+        live.map(|allocation| NamespacedKey::new(&allocation.namespace, &allocation.job_id)).collect();
     keys.retain(|key| {
         let mut evaluations = state.evaluations_by_job(&key.namespace, &key.id);
         !evaluations.any(|evaluation| {
             evaluation.status == EvaluationStatus::Pending && evaluation.wait_until == Time::default()
         })
     });
-    keys.iter().map(|key| for_job_key(state, key, Trigger::NodeUpdate, new_id(seeds))).collect()
+    keys.iter().map(|key| for_job_key(state, key, Trigger::NodeUpdate, new_id(random))).collect()
 }
 
 /// The delayed replacement of an evaluation that reached the delivery limit.
@@ -127,13 +129,13 @@ mod tests {
     fn node_evaluations_include_system_jobs_of_its_datacenter_despite_many_globs() {
         let mut state = State::new();
         for (index, id, datacenter) in [(2, "agent", "a*".to_owned()), (3, "stars", "*a".repeat(70))] {
-            let (id, namespace, datacenters) = (id.into(), "default".into(), vec![Text::from(datacenter)]);
+            let (id, namespace, datacenters) = (id.into(), "default".into(), vec![SharedStr::from(datacenter)]);
             let job = Arc::new(Job { id, namespace, datacenters, kind: JobType::System, ..Job::default() });
             state.apply(index, Time(1), Command::JobRegister(JobRegister { job, ..JobRegister::default() }));
         }
         let (datacenter, node_pool) = ("a".repeat(60).into(), "default".into());
         let node = Node { datacenter, node_pool, ..Node::default() };
-        let evaluations = for_node(&state, &node, &Seeds::from_seed(1));
+        let evaluations = for_node(&state, &node, &RandomSource::from_seed(1));
         assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["agent"]);
     }
 
@@ -141,6 +143,6 @@ mod tests {
     fn a_follow_up_repeats_the_evaluation_after_a_delay() {
         let failed = Evaluation { job_id: "a".into(), priority: 70, kind: "batch".into(), ..Evaluation::default() };
         let eval = follow_up(&failed, EvaluationId([3; 16]), Duration::from_secs(60), Time(5));
-        assert_eq!((eval.priority, &eval.kind, eval.wait_until), (70, &Text::from("batch"), Time(60_000_000_005)));
+        assert_eq!((eval.priority, &eval.kind, eval.wait_until), (70, &SharedStr::from("batch"), Time(60_000_000_005)));
     }
 }

@@ -18,14 +18,14 @@ pub async fn delete(
 ) -> EndpointResult<(u64, EvalDeleteResponse)> {
     let state = server.state();
     if !state.scheduler_configuration().pause_eval_broker {
-        return Err(EndpointError::refused("eval broker is enabled; eval broker must be paused to delete evals"));
+        return Err(EndpointError::server_error("eval broker is enabled; eval broker must be paused to delete evals"));
     }
     for &id in ids {
         if state.evaluation(id).is_none() {
             return Err(EndpointError::not_found("eval not found"));
         }
         if !state.allocations_by_evaluation(id).all(|allocation| allocation.client_status.is_terminal()) {
-            return Err(EndpointError::refused(format!("eval {id} is not safe to delete")));
+            return Err(EndpointError::server_error(format!("eval {id} is not safe to delete")));
         }
     }
     let mut index = state.index();

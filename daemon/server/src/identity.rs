@@ -51,10 +51,10 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
         EndpointError::not_found(format!("task {task:?} of allocation {id} has no identity {name:?}"))
     })?;
     let (key_id, private_key) = signing_key::newest_key(server).await?;
-    let claims = claims.with_issue_time(server.now(), server.runtime().seeds.id());
+    let claims = claims.with_issue_time(server.now(), server.runtime().random.id());
     let signed = server.runtime().pool.run(move || signing::sign(&private_key, &key_id, &claims)).await;
-    let signed = signed.map_err(|error| EndpointError::refused(error.to_string()))?;
-    Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::refused(error.to_string()))?) })
+    let signed = signed.map_err(|error| EndpointError::server_error(error.to_string()))?;
+    Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::server_error(error.to_string()))?) })
 }
 
 /// Returns the claims of an identity signed by a key of this cluster. The caller must check its times and its

@@ -15,7 +15,7 @@ use nomadd_model::spec::JobVersionTag;
 use nomadd_model::update::specification_changed;
 use nomadd_model::{
     DesiredTransition, EvalOptions, EvaluationId, Job, JobDeregisterResponse, JobRegisterRequest, JobRegisterResponse,
-    JobStabilityRequest, JobSubmission, JobValidateRequest, JobValidateResponse, ObjectId, Text, Trigger,
+    JobStabilityRequest, JobSubmission, JobValidateRequest, JobValidateResponse, ObjectId, SharedStr, Trigger,
 };
 use nomadd_scheduler::reconcile::classify::has_successor;
 use nomadd_state::{
@@ -61,7 +61,7 @@ pub async fn register(
     let state = server.state();
     check_registration_allowed(server, caller, &state)?;
     let admitted = admit::admit(server, &state, submitted, &namespace)
-        .map_err(|error| EndpointError::refused(error.to_string()))?;
+        .map_err(|error| EndpointError::server_error(error.to_string()))?;
     let (mut job, mut warnings) = (admitted.job, admitted.warnings);
     if let Some(existing) = state.job(&job.namespace, &job.id) {
         preserve_from_existing(&mut job, existing, preserve_counts, preserve_resources);
@@ -171,12 +171,12 @@ pub async fn evaluate(
     let state = server.state();
     let job = find_job(&state, namespace, id)?;
     if job.periodic.is_some() {
-        return Err(EndpointError::refused("can't evaluate periodic job"));
+        return Err(EndpointError::server_error("can't evaluate periodic job"));
     }
     if job.parameterized_job.is_some() && !job.dispatched {
-        return Err(EndpointError::refused("can't evaluate parameterized job"));
+        return Err(EndpointError::server_error("can't evaluate parameterized job"));
     }
-    let evaluation = evaluation::for_job(job, Trigger::JobRegister, evaluation::new_id(&server.runtime().seeds));
+    let evaluation = evaluation::for_job(job, Trigger::JobRegister, evaluation::new_id(&server.runtime().random));
     let eval_id = evaluation.id;
     let force = DesiredTransition { force_reschedule: Some(true), ..DesiredTransition::default() };
     let transitions: Vec<_> = if options.force_reschedule {
@@ -292,7 +292,7 @@ pub(crate) fn check_registration_allowed(server: &Server, caller: &Caller, state
     Ok(())
 }
 
-fn namespace_or_default(namespace: Text) -> Text {
+fn namespace_or_default(namespace: SharedStr) -> SharedStr {
     if namespace.is_empty() { "default".into() } else { namespace }
 }
 
@@ -308,7 +308,7 @@ fn new_evaluation(server: &Server, job: &Job, trigger: Trigger, priority: i64) -
     if nomadd_state::is_parent(job) {
         return None;
     }
-    let mut eval = evaluation::for_job(job, trigger, evaluation::new_id(&server.runtime().seeds));
+    let mut eval = evaluation::for_job(job, trigger, evaluation::new_id(&server.runtime().random));
     if priority > 0 {
         eval.priority = priority;
     }
@@ -335,7 +335,7 @@ fn assign_policy_ids(server: &Server, job: &mut Job) {
     for group in &mut job.task_groups {
         let task_policies = group.tasks.iter_mut().flat_map(|task| &mut task.scaling_policies);
         for policy in group.scaling.iter_mut().chain(task_policies).filter(|policy| policy.id.is_none()) {
-            policy.id = ObjectId::from_random(server.runtime().seeds.id());
+            policy.id = ObjectId::from_random(server.runtime().random.id());
         }
     }
 }

@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-pub(crate) use cipher::{Owner, decrypt, decrypt_bytes, encrypt, encrypt_bytes};
+pub(crate) use cipher::{EncryptionContext, decrypt, decrypt_bytes, encrypt, encrypt_bytes};
 pub use keystore::{Keystore, KeystoreError};
 pub use manage::{Rotation, delete, export, import, rotate};
 pub(crate) use restore::{SavedKeys, reapply_saved_keys};
@@ -59,7 +59,7 @@ api_struct! {
 
 impl PrivateKey {
     fn encode(&self) -> EndpointResult<Vec<u8>> {
-        rmp_serde::to_vec_named(&self.parts).map_err(|error| EndpointError::refused(error.to_string()))
+        rmp_serde::to_vec_named(&self.parts).map_err(|error| EndpointError::server_error(error.to_string()))
     }
 }
 
@@ -154,14 +154,15 @@ fn active_key(state: &State) -> Option<&RootKey> {
 }
 
 fn generate(server: &Server) -> EndpointResult<RootKey> {
-    let random_error = |step: &str| EndpointError::refused(format!("the system's random source failed while {step}"));
+    let random_error =
+        |step: &str| EndpointError::server_error(format!("the system's random source failed while {step}"));
     let random = SystemRandom::new();
     let signing = Ed25519KeyPair::generate_pkcs8(&random).map_err(|_| random_error("generating a signing key"))?;
     let pair = Ed25519KeyPair::from_pkcs8(signing.as_ref()).map_err(|_| random_error("reading a signing key"))?;
     let mut encryption = vec![0; 32];
     random.fill(&mut encryption).map_err(|_| random_error("generating an encryption key"))?;
-    // The ID is public, so it comes from the runtime's seeds like all IDs, which keeps simulations deterministic.
-    let id = KeyId::from_random(server.runtime().seeds.id());
+    // The ID is public, so it comes from the runtime's random source like all IDs, which keeps simulations deterministic.
+    let id = KeyId::from_random(server.runtime().random.id());
     let parts = PrivateParts { signing: Bytes(signing.as_ref().to_vec()), encryption: Bytes(encryption) };
     let now = server.now().unix_nanos();
     let key = RootKey {
@@ -183,8 +184,8 @@ fn generate(server: &Server) -> EndpointResult<RootKey> {
 fn with_local_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> EndpointResult<RootKey> {
     let keystore = server.keystore();
     let wrapping = keystore.wrap(&key.meta.key_id, private.encode()?);
-    let wrapping =
-        wrapping.ok_or_else(|| EndpointError::refused("the system's random source failed while encrypting a key"))?;
+    let wrapping = wrapping
+        .ok_or_else(|| EndpointError::server_error("the system's random source failed while encrypting a key"))?;
     key.wrapped_keys.retain(|wrapping| wrapping.server_id() != keystore.server_id());
     key.wrapped_keys.push(wrapping);
     Ok(key)

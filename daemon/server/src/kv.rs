@@ -6,7 +6,7 @@ use nomadd_model::{Bytes, KvEntry, KvOperation, KvWrite, MAX_KV_KEY_BYTES, MAX_K
 use nomadd_state::{Command, KvDelete, KvSet, Refused, State, StoredKv};
 
 use crate::error::{EndpointError, EndpointResult};
-use crate::keyring::{self, Owner};
+use crate::keyring::{self, EncryptionContext};
 use crate::server::Server;
 
 /// Reads one entry.
@@ -31,7 +31,7 @@ pub async fn write(server: &Server, write: KvWrite) -> EndpointResult<(u64, bool
     let KvWrite { operation, key, flags, value, cas: check_index } = write;
     let command = match operation {
         KvOperation::Set => {
-            let value = keyring::encrypt_bytes(server, Owner::Kv { key: &key }, value.0.0).await?;
+            let value = keyring::encrypt_bytes(server, EncryptionContext::Kv { key: &key }, value.0.0).await?;
             Command::KvSet(KvSet { key, flags, value, check_index })
         }
         KvOperation::Delete => Command::KvDelete(KvDelete { key, recurse: false, check_index }),
@@ -71,7 +71,7 @@ fn decrypt_entry(server: &Server, state: &State, stored: &StoredKv) -> EndpointR
         lock_index: 0,
         key: key.clone(),
         flags: *flags,
-        value: Redacted(Bytes(keyring::decrypt_bytes(server, state, Owner::Kv { key }, value)?)),
+        value: Redacted(Bytes(keyring::decrypt_bytes(server, state, EncryptionContext::Kv { key }, value)?)),
         create_index: *create_index,
         modify_index: *modify_index,
     })

@@ -38,7 +38,7 @@ pub struct KeyringResponse {
 }
 
 fn gossip(server: &Server) -> EndpointResult<&Gossip> {
-    let no_gossip = || EndpointError::refused("this agent has no gossip, because it runs with -dev");
+    let no_gossip = || EndpointError::server_error("this agent has no gossip, because it runs with -dev");
     server.cluster().map(super::cluster::Cluster::gossip).ok_or_else(no_gossip)
 }
 
@@ -114,7 +114,7 @@ pub async fn change_keys(
     };
     let response = response_from_report(report)?;
     match response.messages.iter().next() {
-        Some((name, reason)) => Err(EndpointError::refused(format!(
+        Some((name, reason)) => Err(EndpointError::server_error(format!(
             "{} of {} servers failed; {name}: {reason}",
             response.messages.len(),
             response.server_count
@@ -124,7 +124,7 @@ pub async fn change_keys(
 }
 
 fn response_from_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<KeyringResponse> {
-    let report = report.map_err(|error| EndpointError::refused(error.to_string()))?;
+    let report = report.map_err(|error| EndpointError::server_error(error.to_string()))?;
     let encode =
         |keys: BTreeMap<GossipKey, usize>| keys.into_iter().map(|(key, count)| (key.to_base64(), count)).collect();
     Ok(KeyringResponse {

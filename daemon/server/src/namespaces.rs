@@ -1,7 +1,7 @@
 //! Namespace writes and deletions, with Nomad's rules and messages. The HTTP layer serves lists and reads from the
 //! state.
 
-use nomadd_model::{Namespace, Text};
+use nomadd_model::{Namespace, SharedStr};
 use nomadd_state::{Command, NamespaceDelete, NamespaceUpsert, State};
 
 use crate::caller::Caller;
@@ -23,26 +23,26 @@ pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace
         let problems = validate(namespace);
         if !problems.is_empty() {
             let text = nomadd_admission::error_text(&problems);
-            return Err(EndpointError::refused(format!("Invalid namespace {:?}: {text}", namespace.name)));
+            return Err(EndpointError::server_error(format!("Invalid namespace {:?}: {text}", namespace.name)));
         }
     }
     Ok(server.commit(Command::NamespaceUpsert(NamespaceUpsert { namespaces })).await?.index)
 }
 
 /// Deletes namespaces, all or none; returns the index.
-pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> EndpointResult<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) -> EndpointResult<u64> {
     if names.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one namespace to delete"));
     }
     if names.iter().any(|name| name == "default") {
-        return Err(EndpointError::refused("can not delete default namespace"));
+        return Err(EndpointError::server_error("can not delete default namespace"));
     }
     let state = server.state();
     let region = &server.config().region;
     let mut problems = Vec::new();
     for name in &names {
         if state.namespace(name).is_none() {
-            return Err(EndpointError::refused(format!("namespace {name:?} not found")));
+            return Err(EndpointError::server_error(format!("namespace {name:?} not found")));
         }
         let in_region = |objects: &str| format!("namespace {name:?} has {objects} in regions: [{region}]");
         if has_jobs(&state, name) {
@@ -53,7 +53,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
         }
     }
     if !problems.is_empty() {
-        return Err(EndpointError::refused(nomadd_admission::error_text(&problems)));
+        return Err(EndpointError::server_error(nomadd_admission::error_text(&problems)));
     }
     Ok(server.commit(Command::NamespaceDelete(NamespaceDelete { names })).await?.index)
 }

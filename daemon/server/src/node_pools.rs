@@ -1,7 +1,7 @@
 //! Node pool writes and deletions, with Nomad's rules and messages. The HTTP layer serves lists and reads from the
 //! state.
 
-use nomadd_model::{Duration, JobStatus, NodePool, Text};
+use nomadd_model::{Duration, JobStatus, NodePool, SharedStr};
 use nomadd_state::{Command, NodePoolDelete, NodePoolUpsert, State};
 
 use crate::caller::Caller;
@@ -24,7 +24,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>)
             return Err(EndpointError::bad_request(format!("invalid node pool {:?}: {text}", pool.name)));
         }
         if is_built_in(&pool.name) {
-            return Err(EndpointError::refused(format!("modifying node pool {:?} is not allowed", pool.name)));
+            return Err(EndpointError::server_error(format!("modifying node pool {:?} is not allowed", pool.name)));
         }
         if pool.node_identity_ttl.0 == 0 {
             pool.node_identity_ttl = DEFAULT_IDENTITY_TTL;
@@ -34,7 +34,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>)
 }
 
 /// Deletes node pools, all or none; returns the index.
-pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> EndpointResult<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) -> EndpointResult<u64> {
     if names.is_empty() {
         return Err(EndpointError::bad_request("must specify node pools names to delete"));
     }
@@ -54,14 +54,14 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Endp
         }
     }
     if !problems.is_empty() {
-        return Err(EndpointError::refused(nomadd_admission::error_text(&problems)));
+        return Err(EndpointError::server_error(nomadd_admission::error_text(&problems)));
     }
     for name in &names {
         if is_built_in(name) {
-            return Err(EndpointError::refused(format!("deleting node pool {name:?} is not allowed")));
+            return Err(EndpointError::server_error(format!("deleting node pool {name:?} is not allowed")));
         }
         if state.node_pool(name).is_none() {
-            return Err(EndpointError::refused(format!("node pool {name:?} not found")));
+            return Err(EndpointError::server_error(format!("node pool {name:?} not found")));
         }
     }
     Ok(server.commit(Command::NodePoolDelete(NodePoolDelete { names })).await?.index)

@@ -21,7 +21,7 @@ pub(crate) mod updates;
 use nomadd_model::{
     Eligibility, Evaluation, EvaluationId, Node, NodeEligibilityUpdateResponse, NodeEvent, NodeId, NodePurgeResponse,
 };
-use nomadd_state::{Command, EvaluationUpsert, JobKey, NodeDeregister, NodeEligibilitySet};
+use nomadd_state::{Command, EvaluationUpsert, NamespacedKey, NodeDeregister, NodeEligibilitySet};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub async fn set_eligibility(
     let state = server.state();
     let node = find_node(&state, id)?;
     if requested == Eligibility::Eligible && node.drain {
-        return Err(EndpointError::refused(
+        return Err(EndpointError::server_error(
             "can not set node's scheduling eligibility to eligible while it is draining",
         ));
     }
@@ -72,7 +72,7 @@ pub async fn set_eligibility(
 pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = find_node(&state, id)?;
-    let evaluations = evaluation::for_node(&state, node, &server.runtime().seeds);
+    let evaluations = evaluation::for_node(&state, node, &server.runtime().random);
     let eval_ids = evaluation_ids(&evaluations);
     let node_modify_index = node.modify_index;
     if evaluations.is_empty() {
@@ -104,7 +104,7 @@ pub fn cluster_info(server: &Server) -> Map<String, Value> {
 /// Removes a node. Its allocations are rescheduled.
 pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
-    let node = state.node(id).ok_or_else(|| EndpointError::refused("node not found"))?;
+    let node = state.node(id).ok_or_else(|| EndpointError::server_error("node not found"))?;
     let build_command = |evaluations| Command::NodeDeregister(NodeDeregister { ids: vec![id], evaluations });
     let (index, eval_ids) = commit_node_change(server, Some(&**node), build_command).await?;
     server.liveness().forget(id);
@@ -122,12 +122,12 @@ pub(crate) async fn commit_node_change(
     build_command: impl FnOnce(Vec<Evaluation>) -> Command,
 ) -> EndpointResult<(u64, Vec<EvaluationId>)> {
     let build_evaluations = || match affected_node {
-        Some(node) => evaluation::for_node(&server.state(), node, &server.runtime().seeds),
+        Some(node) => evaluation::for_node(&server.state(), node, &server.runtime().random),
         None => Vec::new(),
     };
     let evaluations = build_evaluations();
     let (ids, evaluated_jobs) =
-        (evaluation_ids(&evaluations), evaluations.iter().map(job_key).collect::<BTreeSet<JobKey>>());
+        (evaluation_ids(&evaluations), evaluations.iter().map(job_key).collect::<BTreeSet<NamespacedKey>>());
     let index = server.commit(build_command(evaluations)).await?.index;
     let mut additional = build_evaluations();
     additional.retain(|evaluation| !evaluated_jobs.contains(&job_key(evaluation)));

@@ -103,7 +103,9 @@ fn find_peer(server: &Server, peer: PeerRef<'_>) -> EndpointResult<nomadd_raft::
         PeerRef::Id(id) => member.id.to_string() == id,
         PeerRef::Address(address) => member.server.address == address,
     });
-    found.ok_or_else(|| EndpointError::refused(format!("{field} {value:?} was not found in the Raft configuration")))
+    found.ok_or_else(|| {
+        EndpointError::server_error(format!("{field} {value:?} was not found in the Raft configuration"))
+    })
 }
 
 /// Removes a server from the Raft configuration.
@@ -111,14 +113,14 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -
     let member = find_peer(server, peer)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
     if member.voter && voters == 1 {
-        return Err(EndpointError::refused("the only server cannot be removed: the cluster would be lost"));
+        return Err(EndpointError::server_error("the only server cannot be removed: the cluster would be lost"));
     }
     if member.leader {
-        return Err(EndpointError::refused(
+        return Err(EndpointError::server_error(
             "the leader cannot be removed: transfer the leadership first (operator raft transfer-leadership)",
         ));
     }
-    server.raft().remove_server(member.id).await.map_err(|error| EndpointError::refused(error.to_string()))?;
+    server.raft().remove_server(member.id).await.map_err(|error| EndpointError::server_error(error.to_string()))?;
     server.update_cluster_mode();
     Ok(())
 }
@@ -129,7 +131,11 @@ pub async fn transfer_leadership(server: &Server, _caller: &Caller, peer: PeerRe
     if member.leader {
         return Ok(());
     }
-    server.raft().transfer_leadership(Some(member.id)).await.map_err(|error| EndpointError::refused(error.to_string()))
+    server
+        .raft()
+        .transfer_leadership(Some(member.id))
+        .await
+        .map_err(|error| EndpointError::server_error(error.to_string()))
 }
 
 /// Sets the Autopilot configuration, with `check_index` as a check-and-set index. Returns whether it was set.

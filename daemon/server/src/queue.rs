@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus, NodeId, Text, Time};
+use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus, NodeId, SharedStr, Time};
 use nomadd_runtime::Clock;
 use tokio::sync::Notify;
 
@@ -91,7 +91,7 @@ impl Queue {
     pub fn restore<'a>(
         &self,
         non_terminal: impl Iterator<Item = &'a Arc<Evaluation>>,
-        schedulable_nodes: &[(NodeId, Text, u64)],
+        schedulable_nodes: &[(NodeId, SharedStr, u64)],
         broker_state: BrokerState,
     ) {
         let mut inner = self.lock();
@@ -151,7 +151,7 @@ impl Queue {
     }
 
     /// Unblocks evaluations after a node joined, became ready or gained capacity.
-    pub fn unblock(&self, node: NodeId, class: &Text, index: u64) {
+    pub fn unblock(&self, node: NodeId, class: &SharedStr, index: u64) {
         let mut inner = self.lock();
         let actions = inner.blocked.unblock(node, class, index, self.clock.monotonic_now());
         self.apply_blocked_actions(&mut inner, actions);
@@ -170,7 +170,7 @@ impl Queue {
     }
 
     /// Waits for the next evaluation of one of these scheduler types; of any type if `kinds` is empty.
-    pub async fn dequeue_matching(&self, kinds: &[Text]) -> Delivery {
+    pub async fn dequeue_matching(&self, kinds: &[SharedStr]) -> Delivery {
         loop {
             let ready = if kinds.is_empty() { self.ready.notified() } else { self.ready_filtered.notified() };
             tokio::pin!(ready);
@@ -191,7 +191,7 @@ impl Queue {
 
     /// Waits for the next evaluation for a follower worker. A worker holds one delivery at a time, so an unacknowledged
     /// earlier one was lost in transit. That one is nacked at once, without waiting for its timeout.
-    pub async fn dequeue_for_worker(&self, worker: u64, kinds: &[Text]) -> Delivery {
+    pub async fn dequeue_for_worker(&self, worker: u64, kinds: &[SharedStr]) -> Delivery {
         let previous = self.lock().remote_deliveries.remove(&worker);
         if let Some((id, token)) = previous
             && self.nack(id, token).is_ok()
@@ -293,7 +293,7 @@ impl Queue {
     }
 
     /// Ready evaluations by type of scheduler.
-    pub fn ready_by_kind(&self) -> BTreeMap<Text, usize> {
+    pub fn ready_by_kind(&self) -> BTreeMap<SharedStr, usize> {
         self.lock().broker.ready_by_kind()
     }
 

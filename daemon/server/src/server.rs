@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use nomadd_model::{NodeId, Time};
-use nomadd_raft::{Committed, ProposeError, Raft, Watcher};
+use nomadd_raft::{CommitResult, ProposeError, Raft, Watcher};
 use nomadd_runtime::{Runtime, TaskKind, Tasks};
 use nomadd_state::{Command, CommandSet, State, WatchKey};
 use tokio::sync::{Notify, RwLock, watch};
@@ -93,7 +93,7 @@ impl Server {
     /// Starts a server on an open Raft log. It starts the leader's loops when it is elected.
     pub fn start(config: Config, raft: Raft, runtime: Runtime) -> Result<Self, StartError> {
         let keystore = Keystore::open(&config.directory, config.id.clone())?;
-        let plan_writer = PlanWriter { raft: raft.clone(), seeds: runtime.seeds.clone() };
+        let plan_writer = PlanWriter { raft: raft.clone(), random: runtime.random.clone() };
         let (plans, write_plans) = BatchQueue::new(plan_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
         let (evaluations, write_evaluations) = BatchQueue::new(EvaluationWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let update_writer = ClientUpdateWriter { raft: raft.clone(), runtime: runtime.clone() };
@@ -187,7 +187,7 @@ impl Server {
         &self.0.peers
     }
 
-    /// The runtime: clock, seeds, tasks and compute pool.
+    /// The runtime: clock, random source, tasks and compute pool.
     pub fn runtime(&self) -> &Runtime {
         &self.0.runtime
     }
@@ -221,7 +221,7 @@ impl Server {
     }
 
     /// Commits a command. A rejection by `apply` becomes an error with Nomad's message.
-    pub(crate) async fn commit(&self, command: Command) -> EndpointResult<Committed> {
+    pub(crate) async fn commit(&self, command: Command) -> EndpointResult<CommitResult> {
         let committed = self.propose(command).await?;
         match committed.response.refused() {
             Some(rejection) => Err(rejection.clone().into()),
@@ -230,7 +230,7 @@ impl Server {
     }
 
     /// Commits a command, and leaves a rejection by `apply` in the response.
-    pub(crate) async fn propose(&self, command: Command) -> EndpointResult<Committed> {
+    pub(crate) async fn propose(&self, command: Command) -> EndpointResult<CommitResult> {
         self.await_command_set(command.required_set()).await;
         self.0.raft.propose(command).await.map_err(|error| self.explain_command_set_error(error))
     }
@@ -336,7 +336,7 @@ impl Server {
     }
     /// Records a node's heartbeat and returns its next TTL.
     pub(crate) fn record_heartbeat(&self, id: NodeId) -> nomadd_model::Duration {
-        let jitter = (self.0.runtime.seeds.seed() >> 11) as f64 / (1_u64 << 53) as f64;
+        let jitter = (self.0.runtime.random.next_u64() >> 11) as f64 / (1_u64 << 53) as f64;
         self.liveness().record_heartbeat(id, &self.0.config.heartbeats, jitter, self.monotonic_now())
     }
     /// Notifies the leader's loops that the state was replaced.

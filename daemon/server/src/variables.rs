@@ -3,12 +3,12 @@
 pub(crate) mod locks;
 mod validate;
 
-use nomadd_model::{Text, Variable, VariableMetadata};
+use nomadd_model::{SharedStr, Variable, VariableMetadata};
 use nomadd_state::{Command, Refused, Response, State, VariableDelete, VariableSet};
 
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
-use crate::keyring::{self, Owner};
+use crate::keyring::{self, EncryptionContext};
 use crate::server::Server;
 
 pub use locks::{acquire_lock, release_lock, renew_lock};
@@ -69,9 +69,9 @@ pub async fn delete(
     path: &str,
     cas: Option<u64>,
 ) -> EndpointResult<WriteOutcome> {
-    let (namespace, path) = (Text::from(namespace), Text::from(path));
+    let (namespace, path) = (SharedStr::from(namespace), SharedStr::from(path));
     let variable = Variable { namespace: namespace.clone(), path: path.clone(), ..Variable::default() };
-    let delete = VariableDelete { namespace, path, check_index: cas, lock_id: Text::default() };
+    let delete = VariableDelete { namespace, path, check_index: cas, lock_id: SharedStr::default() };
     write(server, Command::VariableDelete(delete), variable).await
 }
 
@@ -82,7 +82,8 @@ pub(crate) fn read_decrypted(
     path: &str,
 ) -> EndpointResult<Option<Variable>> {
     let Some(stored) = state.variable(namespace, path) else { return Ok(None) };
-    let items = keyring::decrypt(server, state, Owner::Variable { namespace, path }, stored.items.as_ref())?;
+    let items =
+        keyring::decrypt(server, state, EncryptionContext::Variable { namespace, path }, stored.items.as_ref())?;
     Ok(Some(Variable::new(stored.meta.clone(), items)))
 }
 
@@ -110,10 +111,10 @@ fn conflict_outcome(server: &Server, index: u64, request: Variable) -> EndpointR
     })
 }
 
-fn owner(variable: &Variable) -> Owner<'_> {
-    Owner::Variable { namespace: &variable.namespace, path: &variable.path }
+fn owner(variable: &Variable) -> EncryptionContext<'_> {
+    EncryptionContext::Variable { namespace: &variable.namespace, path: &variable.path }
 }
 
-fn lock_id(variable: &Variable) -> Text {
+fn lock_id(variable: &Variable) -> SharedStr {
     variable.lock.as_ref().map(|lock| lock.id.as_str().into()).unwrap_or_default()
 }

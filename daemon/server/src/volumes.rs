@@ -16,29 +16,29 @@ pub mod snapshots;
 mod validate;
 
 use nomadd_model::{CSIVolume, VolumeError};
-use nomadd_state::{Command, JobKey, Refused, State, StoredCsiVolume};
+use nomadd_state::{Command, NamespacedKey, Refused, State, StoredCsiVolume};
 
 use self::keyed_lock::KeyedLock;
 use crate::error::EndpointError;
-use crate::keyring::{self, Owner};
+use crate::keyring::{self, EncryptionContext};
 use crate::server::Server;
 
 /// Whether to proceed without a node's confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Force {
+pub enum NodeConfirmation {
     /// The call fails if the node does not confirm.
-    RequireNode,
+    Required,
     /// The operator knows that the node no longer uses the volume.
-    SkipNode,
+    Skipped,
 }
 
 /// Serialises this server's volume operations. Nothing in it needs to survive a leader change.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     plugins: KeyedLock<String>,
-    csi_volumes: KeyedLock<JobKey>,
+    csi_volumes: KeyedLock<NamespacedKey>,
     /// Keyed by namespace, name and node, because volumes on several nodes may share a name.
-    host_volumes: KeyedLock<(JobKey, String)>,
+    host_volumes: KeyedLock<(NamespacedKey, String)>,
     claims: claims::InFlightClaims,
 }
 
@@ -47,12 +47,12 @@ type VolumeResult<T> = Result<T, VolumeError>;
 
 impl From<VolumeError> for EndpointError {
     fn from(error: VolumeError) -> Self {
-        Self::refused(error.message)
+        Self::server_error(error.message)
     }
 }
 
-fn volume_key(namespace: &str, id: &str) -> JobKey {
-    JobKey { namespace: namespace.into(), id: id.into() }
+fn volume_key(namespace: &str, id: &str) -> NamespacedKey {
+    NamespacedKey { namespace: namespace.into(), id: id.into() }
 }
 
 fn retryable_error(message: impl ToString) -> VolumeError {
@@ -76,7 +76,7 @@ async fn commit(server: &Server, command: Command) -> VolumeResult<u64> {
 
 /// A stored volume with its secrets decrypted, as plugins need it.
 fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
-    let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
+    let owner = EncryptionContext::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
     let secrets = keyring::decrypt(server, state, owner, stored.secrets.as_ref()).map_err(retryable_error)?;
     Ok(CSIVolume { secrets, ..stored.volume.clone() })
 }

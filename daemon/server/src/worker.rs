@@ -11,7 +11,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{AllocationMetric, Duration as Span, Evaluation, EvaluationStatus, PlanResult, Text, Time};
+use nomadd_model::{AllocationMetric, Duration as Span, Evaluation, EvaluationStatus, PlanResult, SharedStr, Time};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -103,7 +103,7 @@ async fn run_leader_worker(server: Server, slot: usize) {
             // commit.
             Ok(evaluations) => match server.queue().pause(id, delivery.token) {
                 Ok(()) => server.evaluations().send(evaluations).await,
-                Err(stale) => Err(EndpointError::refused(stale.to_string())),
+                Err(stale) => Err(EndpointError::server_error(stale.to_string())),
             },
             Err(error) => Err(error),
         };
@@ -153,7 +153,7 @@ async fn run_follower_worker(server: Server, slot: usize) {
         is_caught_up = result.is_ok();
         if let Err(error) = result {
             tracing::debug!(%error, "follower worker failed to process an evaluation");
-            tokio::time::sleep(RETRY_INTERVAL + server.runtime().seeds.jitter(RETRY_INTERVAL)).await;
+            tokio::time::sleep(RETRY_INTERVAL + server.runtime().random.jitter(RETRY_INTERVAL)).await;
         }
     }
 }
@@ -162,7 +162,7 @@ async fn run_follower_worker(server: Server, slot: usize) {
 async fn process_for_leader(
     server: &Server,
     worker: u64,
-    schedulers: Vec<Text>,
+    schedulers: Vec<SharedStr>,
     scheduler: &mut Scheduler,
 ) -> Result<(), RpcError> {
     let leader = server.leader_connection()?;
@@ -246,7 +246,7 @@ fn is_blocked_unchanged(stored: &Evaluation, updated: &Evaluation) -> bool {
 }
 
 /// For each group, the number of failed placements and their reasons.
-fn placement_failures(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i64, Vec<&String>)> {
+fn placement_failures(evaluation: &Evaluation) -> impl Iterator<Item = (&SharedStr, i64, Vec<&String>)> {
     evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
         let reasons = metric.constraint_filtered.keys().chain(metric.dimension_exhausted.keys());
         (group, metric.coalesced_failures, reasons.collect())
@@ -331,7 +331,7 @@ fn scheduler_context(server: &Server, target: &PlanTarget) -> Context {
         PlanTarget::Local => Span::default(),
         PlanTarget::Leader { clock_offset, .. } => *clock_offset,
     };
-    Context { now: server.now().plus(clock_offset), seed: server.runtime().seeds.seed() }
+    Context { now: server.now().plus(clock_offset), seed: server.runtime().random.next_u64() }
 }
 
 /// Runs the scheduler on the compute pool, or inline if there is almost nothing to do. The `Scheduler` is moved there
@@ -354,7 +354,8 @@ async fn schedule(
         true => std::panic::catch_unwind(AssertUnwindSafe(compute)).map_err(|_| nomadd_runtime::pool::WorkAborted),
         false => server.runtime().pool.run(compute).await,
     };
-    let (mut outcome, owned_scheduler) = computed.map_err(|aborted| EndpointError::refused(aborted.to_string()))?;
+    let (mut outcome, owned_scheduler) =
+        computed.map_err(|aborted| EndpointError::server_error(aborted.to_string()))?;
     *scheduler = owned_scheduler;
     let elapsed = started.elapsed();
     set_allocation_time(&mut outcome, elapsed);
@@ -392,10 +393,10 @@ async fn submit(
         let Submission { plan, evaluations } = submission;
         let request = PlanSubmitRequest { id: delivery.evaluation.id, token: *token, plan, evaluations };
         let rpc = call::<_, PlanResult>(&**connection, Method::PlanSubmit, &request);
-        return with_timeout(RPC_TIMEOUT, rpc).await.map_err(|error| EndpointError::refused(error.to_string()));
+        return with_timeout(RPC_TIMEOUT, rpc).await.map_err(|error| EndpointError::server_error(error.to_string()));
     }
     let (queue, id) = (server.queue(), delivery.evaluation.id);
-    let stale_error = |stale: crate::broker::StaleDelivery| EndpointError::refused(stale.to_string());
+    let stale_error = |stale: crate::broker::StaleDelivery| EndpointError::server_error(stale.to_string());
     let pause_guard = queue.pause_guard(id, delivery.token).map_err(stale_error)?;
     let started = std::time::Instant::now();
     let result = server.plans().write(submission).await;

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use nomadd_config::Config;
 use nomadd_fs::Durability;
-use nomadd_gossip::hosts::{HostPool, PoolCredentials};
+use nomadd_gossip::hosts::{HostGossipPool, PoolCredentials};
 use nomadd_runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ impl Store {
     }
 
     /// Writes the file if its content has changed. Seeds are included because a client that cannot gossip has no other peers.
-    pub async fn save(&self, pool: &HostPool, seeds: &[SocketAddr], runtime: &Runtime) {
+    pub async fn save(&self, pool: &HostGossipPool, seeds: &[SocketAddr], runtime: &Runtime) {
         let before = self.saved();
         let mut saved = PersistedPool { port: pool.address().port(), ..before.clone() };
         if !self.is_server && pool.gossip().is_some() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use nomadd_client::Client;
-use nomadd_gossip::hosts::{Credentials, Probe, ProbeResult, Push, WitnessReport};
+use nomadd_gossip::hosts::{Credentials, Probe, ProbeResult, ServerPush, WitnessReport};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reachability, RpcError, encode};
 use nomadd_runtime::Backoff;
@@ -43,7 +43,7 @@ impl Subscriber {
             self.membership.seeds.send_replace(saved.peers);
         }
         self.client.wait_until_registered().await;
-        let seeds = &self.membership.runtime.seeds;
+        let seeds = &self.membership.runtime.random;
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(seeds, 0.5);
         loop {
             match self.serve().await {
@@ -65,18 +65,18 @@ impl Subscriber {
         let mut probes = FuturesUnordered::new();
         loop {
             let push = tokio::select! {
-                push = updates.next::<Push>() => push,
+                push = updates.next::<ServerPush>() => push,
                 Some(()) = probes.next() => continue,
             };
             match push {
                 None => return Ok(()),
-                Some(Ok(Push::Pool { credentials, seeds })) if self.accepts_credentials => {
+                Some(Ok(ServerPush::Pool { credentials, seeds })) if self.accepts_credentials => {
                     if self.membership.pool.gossip().is_none() || self.membership.pool.credentials() != credentials {
                         self.membership.apply_credentials(credentials).await;
                     }
                     self.membership.seeds.send_replace(seeds);
                 }
-                Some(Ok(Push::Probe { id, probe })) if probes.len() < MAX_PROBES => {
+                Some(Ok(ServerPush::Probe { id, probe })) if probes.len() < MAX_PROBES => {
                     probes.push(self.probe_and_report(id, probe))
                 }
                 // Messages added by a later release are skipped too.

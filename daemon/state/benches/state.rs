@@ -11,7 +11,7 @@ use std::time::Instant;
 use nomadd_model::{
     AllocatedCpuResources, AllocatedMemoryResources, AllocatedResources, AllocatedTaskResources, AllocationId,
     AllocationMetric, ClientStatus, EvaluationId, Job, Node, NodeId, NodeStatus, Placement, PlacementBatch, Plan,
-    SecretId, SmallMap, Task, TaskEvent, TaskEventKind, TaskGroup, TaskState, TaskStatus, Text, Time, detail,
+    SecretId, SharedStr, SmallMap, Task, TaskEvent, TaskEventKind, TaskGroup, TaskState, TaskStatus, Time, detail,
 };
 use nomadd_state::{
     AllocationClientUpdate, AllocationClientUpdates, Command, JobRegister, NodeRegister, PlanResults, Response, State,
@@ -64,7 +64,7 @@ fn node(id: NodeId, number: usize) -> Node {
     node
 }
 
-fn job_name(number: usize) -> Text {
+fn job_name(number: usize) -> SharedStr {
     format!("job-{number}").into()
 }
 
@@ -146,7 +146,7 @@ fn running_update(ids: &[AllocationId]) -> Command {
             id: *id,
             client_status: ClientStatus::Running,
             client_description: "Tasks are running".into(),
-            task_states: SmallMap::from([(Text::from("server"), state)]),
+            task_states: SmallMap::from([(SharedStr::from("server"), state)]),
             ..AllocationClientUpdate::default()
         }
     };

@@ -38,8 +38,8 @@ use nomadd_model::{Allocation, AllocationId, DeploymentId, NodeId, Time};
 
 use crate::command::Command;
 use crate::event::{Event, EventKind, Payload, Subject};
-use crate::key::JobKey;
-use crate::response::{Applied, Response};
+use crate::key::NamespacedKey;
+use crate::response::{ApplyResult, Response};
 use crate::state::State;
 use crate::watch::{Table, WatchKey};
 
@@ -48,7 +48,7 @@ const MAX_BATCH_DEPTH: usize = 4;
 
 impl State {
     /// Applies the command at a log index. `now` is the leader's time when it was proposed.
-    pub fn apply(&mut self, index: u64, now: Time, command: Command) -> Applied {
+    pub fn apply(&mut self, index: u64, now: Time, command: Command) -> ApplyResult {
         let mut applier = Applier::new(self, index, now);
         let response = applier.apply_command(command, 0);
         applier.finish(response)
@@ -70,7 +70,7 @@ pub(crate) struct Applier<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) index: u64,
     pub(crate) now: Time,
-    pub(crate) touched_jobs: BTreeMap<JobKey, JobChanges>,
+    pub(crate) touched_jobs: BTreeMap<NamespacedKey, JobChanges>,
     changed_tables: [bool; Table::ALL.len()],
     changes: Vec<WatchKey>,
     events: Vec<Event>,
@@ -202,7 +202,7 @@ impl<'a> Applier<'a> {
         }
     }
 
-    fn finish(mut self, response: Response) -> Applied {
+    fn finish(mut self, response: Response) -> ApplyResult {
         self.update_touched_jobs();
         self.state.index = self.state.index.max(self.index);
         for table in Table::ALL {
@@ -217,7 +217,7 @@ impl<'a> Applier<'a> {
             .for_each(|event| event.payload = event.payload.take().or_else(|| event_payload(state, event)));
         self.node_updates.sort_unstable();
         self.node_updates.dedup();
-        Applied { response, changes: self.changes, events: self.events, node_updates: self.node_updates }
+        ApplyResult { response, changes: self.changes, events: self.events, node_updates: self.node_updates }
     }
 
     /// Recomputes the statuses of touched jobs, and drops unreferenced records.
@@ -293,7 +293,7 @@ impl<'a> Applier<'a> {
         self.last_written = Some(Arc::clone(allocation));
     }
     /// Marks a job as touched.
-    pub(crate) fn touch_job(&mut self, key: &JobKey) -> &mut JobChanges {
+    pub(crate) fn touch_job(&mut self, key: &NamespacedKey) -> &mut JobChanges {
         self.touched_jobs.entry(key.clone()).or_default()
     }
 }

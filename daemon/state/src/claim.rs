@@ -3,7 +3,7 @@
 //! `apply` enforces them. The scheduler and the leader's release loop call the same functions.
 
 use nomadd_model::{
-    AllocationId, CSIVolumeCapability, Duration, NodeId, NodeStatus, Text, Time, api_struct, string_enum,
+    AllocationId, CSIVolumeCapability, Duration, NodeId, NodeStatus, SharedStr, Time, api_struct, string_enum,
 };
 
 use crate::command::ReleaseStep;
@@ -31,7 +31,7 @@ api_struct! {
     /// node may be removed first.
     pub struct StoredClaim {
         pub alloc_id: AllocationId = "AllocID",
-        pub job_id: Text = "JobID",
+        pub job_id: SharedStr = "JobID",
         pub node_id: NodeId = "NodeID",
         /// The plugin's name for the node.
         pub external_node_id: String = "ExternalNodeID",
@@ -42,7 +42,7 @@ api_struct! {
         pub controller_publish: bool = "ControllerPublish",
         pub state: ClaimPhase = "State",
         /// Why the last step of the release failed.
-        pub error: Text = "Error",
+        pub error: SharedStr = "Error",
         pub create_index: u64 = "CreateIndex",
         /// When the release started.
         pub release_time: Time = "ReleaseTime",

@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use nomadd_model::{
-    CatalogNode, DataKey, DataValue, Node, NodeId, NodeStatus, Provider, ServiceInstance, ServiceRegistrationStub, Text,
+    CatalogNode, DataKey, DataValue, Node, NodeId, NodeStatus, Provider, ServiceInstance, ServiceRegistrationStub,
+    SharedStr,
 };
 
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::state::State;
 use crate::table::services::ServiceKey;
 use crate::watch::{Table, WatchKey};
@@ -27,7 +28,7 @@ impl WatchKey {
                 vec![Self::Table(Table::Services), Self::Table(Table::Nodes)]
             }
             DataKey::Nodes => vec![Self::Table(Table::Nodes)],
-            DataKey::Variable { namespace, path } => vec![Self::Variable(JobKey::new(namespace, path))],
+            DataKey::Variable { namespace, path } => vec![Self::Variable(NamespacedKey::new(namespace, path))],
             DataKey::Variables { .. } => vec![Self::Table(Table::Variables)],
             DataKey::Kv { key } => vec![Self::Kv(key.clone())],
             DataKey::KvTree { .. } => vec![Self::Table(Table::Kv)],
@@ -103,7 +104,8 @@ impl State {
     pub fn service_stubs(&self, provider: Provider, namespace: &str) -> Vec<ServiceRegistrationStub> {
         let keys = self.service_keys().filter(|key| key.provider == provider && key.namespace == *namespace);
         keys.map(|key| {
-            let tags: BTreeSet<&Text> = self.services.rows_by_service(key).flat_map(|row| &row.common().tags).collect();
+            let tags: BTreeSet<&SharedStr> =
+                self.services.rows_by_service(key).flat_map(|row| &row.common().tags).collect();
             let name = self.services.rows_by_service(key).next().map_or(&key.name, |row| &row.common().name);
             ServiceRegistrationStub {
                 service_name: name.to_string(),

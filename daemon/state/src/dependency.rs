@@ -9,7 +9,7 @@ mod progress;
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{Dependency, DependencyState, DependencyStatus, Job, Text};
+use nomadd_model::{Dependency, DependencyState, DependencyStatus, Job, SharedStr};
 
 pub(crate) use graph::edges;
 use progress::{Progress, Verdict};
@@ -19,20 +19,20 @@ use crate::state::State;
 /// The state of one job's dependencies at one moment. Each group has a gate, which is closed while a dependency is not
 /// met.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Gates {
+pub struct DependencyGates {
     /// Every `depends_on` block: those of the job, then those of its groups.
     pub statuses: Vec<DependencyStatus>,
-    closed: BTreeMap<Text, DependencyState>,
+    closed: BTreeMap<SharedStr, DependencyState>,
 }
 
-impl Gates {
+impl DependencyGates {
     /// Whether a group may be placed (`Met`), has to wait, or will never run. Only groups of batch jobs fail: a service waits until
     /// its dependency is run again.
     pub fn state_for_group(&self, group: &str) -> DependencyState {
         self.closed.get(group).copied().unwrap_or(DependencyState::Met)
     }
 
-    fn close(&mut self, group: &Text, state: DependencyState) {
+    fn close(&mut self, group: &SharedStr, state: DependencyState) {
         if state != DependencyState::Met && self.state_for_group(group) != DependencyState::Failed {
             self.closed.insert(group.clone(), state);
         }
@@ -48,13 +48,13 @@ pub fn has_dependencies(job: &Job) -> bool {
 pub(crate) struct Evaluator<'a> {
     state: &'a State,
     /// By namespace and job, then by group.
-    progress: BTreeMap<(Text, Text), BTreeMap<Text, Progress>>,
+    progress: BTreeMap<(SharedStr, SharedStr), BTreeMap<SharedStr, Progress>>,
 }
 
 impl State {
     /// The state of every dependency of a job.
-    pub fn gates(&self, job: &Job) -> Gates {
-        Evaluator::new(self).gates(job)
+    pub fn dependency_gates(&self, job: &Job) -> DependencyGates {
+        Evaluator::new(self).dependency_gates(job)
     }
 }
 
@@ -63,13 +63,13 @@ impl<'a> Evaluator<'a> {
         Self { state, progress: BTreeMap::new() }
     }
 
-    pub(crate) fn gates(&mut self, job: &Job) -> Gates {
-        let mut gates = Gates::default();
+    pub(crate) fn dependency_gates(&mut self, job: &Job) -> DependencyGates {
+        let mut gates = DependencyGates::default();
         if !has_dependencies(job) {
             return gates;
         }
         let group_progress = Progress::by_group(self.state, job);
-        let job_dependencies = job.depends_on.iter().map(|dependency| (Text::default(), dependency));
+        let job_dependencies = job.depends_on.iter().map(|dependency| (SharedStr::default(), dependency));
         let group_dependencies = job
             .task_groups
             .iter()
@@ -93,7 +93,7 @@ impl<'a> Evaluator<'a> {
         gates
     }
 
-    fn verdict_for_job(&mut self, namespace: &Text, dependency: &Dependency) -> Verdict {
+    fn verdict_for_job(&mut self, namespace: &SharedStr, dependency: &Dependency) -> Verdict {
         let state = self.state;
         let Some(job) = state.job(namespace, &dependency.name) else {
             return Verdict::waiting("the job is not registered");
@@ -115,14 +115,14 @@ impl<'a> Evaluator<'a> {
 }
 
 /// A group that will never run fails the groups that wait for it, transitively.
-fn propagate_failures(gates: &mut Gates, group_progress: &BTreeMap<Text, Progress>) {
-    let mut waiters: BTreeMap<Text, Vec<usize>> = BTreeMap::new();
+fn propagate_failures(gates: &mut DependencyGates, group_progress: &BTreeMap<SharedStr, Progress>) {
+    let mut waiters: BTreeMap<SharedStr, Vec<usize>> = BTreeMap::new();
     for (position, status) in gates.statuses.iter().enumerate() {
         if status.is_group && status.state == DependencyState::Waiting {
             waiters.entry(status.name.clone()).or_default().push(position);
         }
     }
-    let mut failed: Vec<Text> = group_progress
+    let mut failed: Vec<SharedStr> = group_progress
         .keys()
         .filter(|group| gates.state_for_group(group) == DependencyState::Failed)
         .cloned()

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AllocationId, CSIVolume, Deployment, DeploymentId, Evaluation, EvaluationId, HostVolume, Job, Node,
-    NodeId, NodePool, ServiceInstance, Text, VariableMetadata, string_enum,
+    NodeId, NodePool, ServiceInstance, SharedStr, VariableMetadata, string_enum,
 };
 
 pub use self::acl::AclObject;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 
 string_enum! {
     /// The topic of an event.
@@ -78,7 +78,7 @@ string_enum! {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Subject {
     /// A stored job.
-    Job(JobKey),
+    Job(NamespacedKey),
     /// A job as it was when it was deleted.
     DeletedJob(Arc<Job>),
     /// A stored node.
@@ -86,7 +86,7 @@ pub enum Subject {
     /// A node as it was when it was deleted.
     DeletedNode(Arc<Node>),
     /// A node pool, by name.
-    NodePool(Text),
+    NodePool(SharedStr),
     /// An allocation.
     Allocation(AllocationId),
     /// An evaluation.
@@ -94,15 +94,15 @@ pub enum Subject {
     /// A deployment.
     Deployment(DeploymentId),
     /// A service instance, by ID.
-    Service(Text),
+    Service(SharedStr),
     /// A variable.
-    Variable(JobKey),
+    Variable(NamespacedKey),
     /// A CSI volume.
-    CsiVolume(JobKey),
+    CsiVolume(NamespacedKey),
     /// A dynamic host volume.
-    HostVolume(JobKey),
+    HostVolume(NamespacedKey),
     /// An ACL object, by its name, ID or accessor.
-    Acl(Topic, Text),
+    Acl(Topic, SharedStr),
 }
 
 /// The object of an event, as it was after the command.

@@ -1,6 +1,6 @@
 //! The result of applying a command: its response and its changes.
 
-use nomadd_model::{AllocationId, EvaluationId, NodeId, PlanResult, Text, VariableMetadata};
+use nomadd_model::{AllocationId, EvaluationId, NodeId, PlanResult, SharedStr, VariableMetadata};
 use serde::{Deserialize, Serialize};
 
 use crate::event::Event;
@@ -8,7 +8,7 @@ use crate::watch::WatchKey;
 
 /// The outcome of one applied command.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The response for the proposer.
     pub response: Response,
     /// The watch keys that changed, possibly with duplicates.
@@ -60,7 +60,7 @@ pub enum Response {
         /// The index of the change.
         index: u64,
         /// The ID of the child.
-        id: Text,
+        id: SharedStr,
         /// When the child was created; 0 if it is not stored.
         create_index: u64,
         /// The evaluation that this command wrote, if any.
@@ -118,15 +118,15 @@ pub enum Refused {
     #[error("{kind} {id:?} not found")]
     NotFound {
         /// The kind of object.
-        kind: Text,
+        kind: SharedStr,
         /// Its name.
-        id: Text,
+        id: SharedStr,
     },
     /// The job has no such version.
     #[error("job {job:?} at version {version} not found")]
     VersionNotFound {
         /// The job.
-        job: Text,
+        job: SharedStr,
         /// The version.
         version: u64,
     },
@@ -135,9 +135,9 @@ pub enum Refused {
     #[serde(rename = "TagTaken")]
     TagExists {
         /// The job.
-        job: Text,
+        job: SharedStr,
         /// The tag.
-        name: Text,
+        name: SharedStr,
     },
     /// The node presented a different secret ID.
     #[error("node secret ID does not match")]
@@ -148,7 +148,7 @@ pub enum Refused {
     #[serde(rename = "Changed")]
     IndexMismatch {
         /// The setting.
-        kind: Text,
+        kind: SharedStr,
         /// The expected index.
         #[serde(rename = "wanted")]
         expected: u64,
@@ -159,21 +159,21 @@ pub enum Refused {
     #[error("{kind} {id:?} cannot be deleted: {reason}")]
     InUse {
         /// The kind of object.
-        kind: Text,
+        kind: SharedStr,
         /// Its name.
-        id: Text,
+        id: SharedStr,
         /// Why it cannot be deleted.
-        reason: Text,
+        reason: SharedStr,
     },
     /// The object's current state does not allow the operation.
     #[error("{0}")]
     #[serde(rename = "State")]
-    InvalidState(Text),
+    InvalidState(SharedStr),
     /// A variable's index differs from the expected one, or another holder has its lock.
     #[error("{0}")]
-    Conflict(Text),
+    Conflict(SharedStr),
     /// A volume cannot be claimed now, and the same claim may succeed later.
     #[error("{0}")]
     #[serde(rename = "Wait")]
-    RetryLater(Text),
+    RetryLater(SharedStr),
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use nomadd_model::{Bytes, RootKeyMeta, Text, api_struct};
+use nomadd_model::{Bytes, RootKeyMeta, SharedStr, api_struct};
 
 api_struct! {
     /// A root key: its public part, and its private part wrapped once per server.
@@ -12,9 +12,9 @@ api_struct! {
         pub public_key: Bytes = "PublicKey",
         pub wrapped_keys: Vec<WrappedRootKey> = "Wrappings",
         /// The key that verifies workload identities; empty in keys of release 0.1.
-        pub rsa_public_key: Bytes = "RSAPublicKey" [omit],
+        pub rsa_public_key: Bytes = "RSAPublicKey" [omit_empty],
         /// The key that signs workload identities, encrypted with this root key.
-        pub rsa_private_key: Bytes = "RSAPrivateKey" [omit],
+        pub rsa_private_key: Bytes = "RSAPrivateKey" [omit_empty],
     }
 }
 
@@ -26,7 +26,7 @@ pub struct WrappedRootKey(WrappedRootKeyFields);
 api_struct! {
     /// The serialized fields of a wrapped key.
     pub struct WrappedRootKeyFields {
-        pub server_id: Text = "ServerID",
+        pub server_id: SharedStr = "ServerID",
         pub nonce: Bytes = "Nonce",
         pub ciphertext: Bytes = "Ciphertext",
     }
@@ -34,11 +34,11 @@ api_struct! {
 
 impl WrappedRootKey {
     /// Creates a key that is wrapped for one server.
-    pub fn new(server_id: Text, nonce: Vec<u8>, ciphertext: Vec<u8>) -> Self {
+    pub fn new(server_id: SharedStr, nonce: Vec<u8>, ciphertext: Vec<u8>) -> Self {
         Self(WrappedRootKeyFields { server_id, nonce: Bytes(nonce), ciphertext: Bytes(ciphertext) })
     }
     /// The server that can decrypt it.
-    pub const fn server_id(&self) -> &Text {
+    pub const fn server_id(&self) -> &SharedStr {
         &self.0.server_id
     }
     /// The nonce of the encryption.

@@ -4,7 +4,7 @@ use nomadd_model::{Bytes, KeyId, api_struct};
 
 api_struct! {
     /// A ciphertext and the root key that decrypts it.
-    pub struct Sealed {
+    pub struct Ciphertext {
         pub key_id: KeyId = "KeyID",
         /// The nonce and the ciphertext, in the keyring's format.
         pub data: Bytes = "Data",

@@ -20,27 +20,27 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AutopilotConfiguration, Job, JobSubmission, JobSummary, Node, ScalingEvent, SchedulerConfiguration,
-    SecretId, Text, Time, api_struct,
+    SecretId, SharedStr, Time, api_struct,
 };
 
 use crate::command::ClusterIdSet;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::table::services::ServiceKey;
 
 api_struct! {
     /// The first frame.
     pub struct Header {
-        pub kind: Text = "Kind",
+        pub kind: SharedStr = "Kind",
         pub index: u64 = "Index",
         pub index_offset: u64 = "Ahead",
-        pub table_indexes: BTreeMap<Text, u64> = "TableIndexes",
+        pub table_indexes: BTreeMap<SharedStr, u64> = "TableIndexes",
         pub next_record_id: u64 = "NextNumber",
         pub scheduler_configuration: SchedulerConfiguration = "SchedulerConfiguration",
         pub cluster: Option<ClusterIdSet> = "Cluster",
         pub autopilot: Option<AutopilotConfiguration> = "Autopilot",
         /// The command set that the cluster may use; 0 means the first.
         pub command_set: u32 = "CommandSet",
-        pub rehearsal_note: Text = "Rehearsal",
+        pub rehearsal_note: SharedStr = "Rehearsal",
         pub second_set_index: u64 = "SecondSetIndex",
         pub service_removed_index: u64 = "ServiceRemovedIndex",
         pub acl_bootstrap_index: u64 = "ACLBootstrapIndex",
@@ -67,19 +67,19 @@ api_struct! {
 
     /// A job record. Its counts are recomputed from the frames that follow.
     pub struct StoredJob {
-        pub key: JobKey = "Key",
+        pub key: NamespacedKey = "Key",
         pub record_id: u64 = "Number",
         pub purged: bool = "Purged",
         pub versions: Vec<Arc<Job>> = "Versions",
         pub pinned: Vec<Arc<Job>> = "Pinned",
         pub summary: Option<Arc<JobSummary>> = "Summary",
         pub submissions: BTreeMap<u64, Arc<JobSubmission>> = "Submissions",
-        pub scaling: BTreeMap<Text, Arc<Vec<ScalingEvent>>> = "Scaling",
+        pub scaling: BTreeMap<SharedStr, Arc<Vec<ScalingEvent>>> = "Scaling",
         pub has_history: bool = "HasHistory",
         pub last_plan_index: u64 = "LastPlanIndex",
         pub tracked_versions: u64 = "TrackedVersions",
         pub last_launch: Time = "LastLaunch",
-        pub failed_groups: Vec<Text> = "FailedGroups",
+        pub failed_groups: Vec<SharedStr> = "FailedGroups",
     }
 
     /// An allocation of the preceding job. Shared parts are referenced by a 1-based position; 0 means none.
@@ -132,7 +132,7 @@ mod tests {
     fn frames_decoded_in_parallel_are_applied_in_order() {
         let mut state = small_state();
         for number in 0..40_u8 {
-            let name: Text = format!("{number}").repeat(100_000).into();
+            let name: SharedStr = format!("{number}").repeat(100_000).into();
             let node = Arc::new(Node { id: nomadd_model::NodeId([number; 16]), name, ..Node::default() });
             state.apply(
                 7 + u64::from(number),

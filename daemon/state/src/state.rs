@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AllocationId, AutopilotConfiguration, Deployment, DeploymentId, Evaluation, EvaluationId, Job, KeyId,
-    Namespace, NodeId, NodePool, SchedulerConfiguration, TaskGroupHostVolumeClaim, Text,
+    Namespace, NodeId, NodePool, SchedulerConfiguration, SharedStr, TaskGroupHostVolumeClaim,
 };
 
 use crate::command::{ClusterIdSet, CommandSet};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::root_key::RootKey;
 use crate::table::acl::AclTables;
 use crate::table::children::{DispatchTokenKey, dispatch_token_key};
@@ -35,11 +35,11 @@ pub struct State {
     pub(crate) table_indexes: [u64; Table::ALL.len()],
     /// The ID that the next job record gets. Secondary indexes refer to jobs by record ID.
     pub(crate) next_record_id: u64,
-    pub(crate) jobs: OrdMap<JobKey, Arc<JobRecord>>,
-    pub(crate) children: OrdSet<(JobKey, JobKey)>,
+    pub(crate) jobs: OrdMap<NamespacedKey, Arc<JobRecord>>,
+    pub(crate) children: OrdSet<(NamespacedKey, NamespacedKey)>,
     pub(crate) dispatch_tokens: OrdSet<DispatchTokenKey>,
     /// A job, and an unfinished job that depends on it.
-    pub(crate) dependents: OrdSet<(JobKey, JobKey)>,
+    pub(crate) dependents: OrdSet<(NamespacedKey, NamespacedKey)>,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRecord>>,
     /// The sequence number of each node's newest batch of allocation updates. It is separate from the node records
     /// because it changes often and must not wake node watchers.
@@ -58,8 +58,8 @@ pub struct State {
     pub(crate) evaluations_by_job: OrdSet<(u64, EvaluationId)>,
     pub(crate) deployments: OrdMap<DeploymentId, Arc<Deployment>>,
     pub(crate) deployments_by_job: OrdSet<(u64, u64, DeploymentId)>,
-    pub(crate) namespaces: OrdMap<Text, Arc<Namespace>>,
-    pub(crate) node_pools: OrdMap<Text, Arc<NodePool>>,
+    pub(crate) namespaces: OrdMap<SharedStr, Arc<Namespace>>,
+    pub(crate) node_pools: OrdMap<SharedStr, Arc<NodePool>>,
     pub(crate) scheduler_configuration: Arc<SchedulerConfiguration>,
     pub(crate) autopilot_configuration: Option<Arc<AutopilotConfiguration>>,
     pub(crate) root_keys: OrdMap<KeyId, Arc<RootKey>>,
@@ -67,18 +67,18 @@ pub struct State {
     pub(crate) command_set: CommandSet,
     /// The index at which the cluster reached the second command set.
     pub(crate) second_set_index: u64,
-    pub(crate) rehearsal_note: Text,
+    pub(crate) rehearsal_note: SharedStr,
     pub(crate) services: ServiceTable,
-    pub(crate) variables: OrdMap<JobKey, Arc<StoredVariable>>,
-    pub(crate) locked_variables: OrdSet<JobKey>,
-    pub(crate) csi_volumes: OrdMap<JobKey, Arc<StoredCsiVolume>>,
+    pub(crate) variables: OrdMap<NamespacedKey, Arc<StoredVariable>>,
+    pub(crate) locked_variables: OrdSet<NamespacedKey>,
+    pub(crate) csi_volumes: OrdMap<NamespacedKey, Arc<StoredCsiVolume>>,
     /// The volumes that have a claim from each node.
-    pub(crate) csi_volumes_by_node: OrdSet<(NodeId, JobKey)>,
-    pub(crate) host_volumes: OrdMap<JobKey, Arc<StoredHostVolume>>,
-    pub(crate) host_volumes_by_name: OrdMap<(Text, NodeId), JobKey>,
+    pub(crate) csi_volumes_by_node: OrdSet<(NodeId, NamespacedKey)>,
+    pub(crate) host_volumes: OrdMap<NamespacedKey, Arc<StoredHostVolume>>,
+    pub(crate) host_volumes_by_name: OrdMap<(SharedStr, NodeId), NamespacedKey>,
     pub(crate) sticky_claims: OrdMap<StickyKey, Arc<TaskGroupHostVolumeClaim>>,
     pub(crate) acl: AclTables,
-    pub(crate) kv: OrdMap<Text, Arc<StoredKv>>,
+    pub(crate) kv: OrdMap<SharedStr, Arc<StoredKv>>,
 }
 
 impl State {
@@ -113,7 +113,7 @@ impl State {
             cluster: None,
             command_set: CommandSet::FIRST,
             second_set_index: 0,
-            rehearsal_note: Text::default(),
+            rehearsal_note: SharedStr::default(),
             services: ServiceTable::default(),
             variables: OrdMap::new(),
             locked_variables: OrdSet::new(),

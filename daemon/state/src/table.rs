@@ -16,15 +16,15 @@ pub(crate) mod variables;
 
 use imbl::OrdMap;
 
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 
 /// The rows of a namespace whose ID starts with a prefix, by ID.
 pub(crate) fn by_prefix<'a, T>(
-    table: &'a OrdMap<JobKey, T>,
+    table: &'a OrdMap<NamespacedKey, T>,
     namespace: &str,
     prefix: &str,
 ) -> impl Iterator<Item = &'a T> + use<'a, T> {
-    let first = JobKey { namespace: namespace.into(), id: prefix.into() };
+    let first = NamespacedKey { namespace: namespace.into(), id: prefix.into() };
     let rows = table.range(first.clone()..);
     rows.take_while(move |(key, _)| key.namespace == first.namespace && key.id.starts_with(&*first.id))
         .map(|(_, row)| row)

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use nomadd_model::{AllocatedResources, AllocatedTaskResources, NetworkResource, Node, TaskGroup, Text};
+use nomadd_model::{AllocatedResources, AllocatedTaskResources, NetworkResource, Node, SharedStr, TaskGroup};
 
 use crate::ports::PortRanges;
 
@@ -15,7 +15,7 @@ pub type DeviceKey = (String, String, String);
 
 /// The resources that one allocation holds: CPU in MHz, memory and disk in MB, and exclusive cores, ports and devices.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Footprint {
+pub struct ResourceFootprint {
     /// MHz.
     pub cpu_shares: i64,
     /// MB that are guaranteed.
@@ -36,14 +36,14 @@ pub struct Footprint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsedPort {
     /// The address of the host; ports of different addresses do not collide.
-    pub address: Text,
+    pub address: SharedStr,
     /// The port.
     pub port: u16,
     /// Whether the job sets `ignore_collision`.
     pub shared: bool,
 }
 
-impl Footprint {
+impl ResourceFootprint {
     /// Computes the footprint of allocated resources. Prestart, main and poststop tasks do not run at the same time, so
     /// only the largest phase counts. Sidecars always count.
     pub fn from_resources(resources: &AllocatedResources) -> Self {
@@ -96,7 +96,7 @@ impl Footprint {
 
     /// Whether two footprints hold the same resources.
     pub fn same_resources(a: &Self, b: &Self) -> bool {
-        let ports = |footprint: &Self| -> BTreeSet<(Text, u16)> {
+        let ports = |footprint: &Self| -> BTreeSet<(SharedStr, u16)> {
             footprint.ports.iter().map(|port| (port.address.clone(), port.port)).collect()
         };
         (a.cpu_shares, a.memory_mb, a.memory_max_mb, a.disk_mb)
@@ -114,12 +114,12 @@ impl Footprint {
         }
     }
     fn add_network(&mut self, network: &NetworkResource) {
-        let address = Text::from(&network.ip);
+        let address = SharedStr::from(&network.ip);
         for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
             self.add_port(&address, port.value);
         }
     }
-    fn add_port(&mut self, address: &Text, value: i64) {
+    fn add_port(&mut self, address: &SharedStr, value: i64) {
         if let Ok(port @ 1..) = u16::try_from(value) {
             self.ports.push(UsedPort { address: address.clone(), port, shared: false });
         }
@@ -142,7 +142,7 @@ pub struct Capacity {
     /// Ports that the node reserves on every address.
     pub reserved_ports: PortRanges,
     /// Ports that the node reserves on one address.
-    pub reserved_ports_by_address: BTreeMap<Text, PortRanges>,
+    pub reserved_ports_by_address: BTreeMap<SharedStr, PortRanges>,
     /// Instances of each group of devices.
     pub devices: BTreeMap<DeviceKey, BTreeSet<String>>,
 }
@@ -169,7 +169,7 @@ impl Capacity {
             reserved_ports: PortRanges::parse(&reserved.networks.reserved_host_ports),
             reserved_ports_by_address: addresses
                 .filter(|address| !address.reserved_ports.is_empty())
-                .map(|address| (Text::from(&address.address), PortRanges::parse(&address.reserved_ports)))
+                .map(|address| (SharedStr::from(&address.address), PortRanges::parse(&address.reserved_ports)))
                 .collect(),
             devices: total
                 .devices
@@ -197,7 +197,7 @@ pub struct NodeUsage {
     /// MB.
     pub disk_mb: i64,
     cores: Vec<(u16, u32)>,
-    ports: BTreeMap<Text, Vec<(u16, u32)>>,
+    ports: BTreeMap<SharedStr, Vec<(u16, u32)>>,
     devices: BTreeMap<DeviceKey, BTreeMap<String, u32>>,
 }
 
@@ -263,7 +263,7 @@ fn subtract(counts: &mut Vec<(u16, u32)>, key: u16) {
 
 impl NodeUsage {
     /// Adds an allocation's footprint.
-    pub fn add(&mut self, footprint: &Footprint) {
+    pub fn add(&mut self, footprint: &ResourceFootprint) {
         self.allocations = self.allocations.saturating_add(1);
         self.cpu_shares = self.cpu_shares.saturating_add(footprint.cpu_shares);
         self.memory_mb = self.memory_mb.saturating_add(footprint.memory_mb);
@@ -283,7 +283,7 @@ impl NodeUsage {
     }
 
     /// Subtracts a footprint that was added before.
-    pub fn subtract(&mut self, footprint: &Footprint) {
+    pub fn subtract(&mut self, footprint: &ResourceFootprint) {
         self.allocations = self.allocations.saturating_sub(1);
         self.cpu_shares = self.cpu_shares.saturating_sub(footprint.cpu_shares);
         self.memory_mb = self.memory_mb.saturating_sub(footprint.memory_mb);
@@ -313,7 +313,7 @@ impl NodeUsage {
     }
 
     /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
-    pub fn check_fit(&self, capacity: &Capacity, extra: &Footprint) -> Result<(), FitError> {
+    pub fn check_fit(&self, capacity: &Capacity, extra: &ResourceFootprint) -> Result<(), FitError> {
         let has_duplicate = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
         let is_free = |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.cores, *core) == 0;
         if !extra.cores.iter().all(is_free) || has_duplicate(&extra.cores) {
@@ -365,7 +365,7 @@ impl NodeUsage {
         self.ports.get(address).into_iter().flatten().map(|entry| entry.0)
     }
     /// All addresses with held ports.
-    pub fn addresses(&self) -> impl Iterator<Item = &Text> {
+    pub fn addresses(&self) -> impl Iterator<Item = &SharedStr> {
         self.ports.keys()
     }
     /// Whether a core is reserved by an allocation.

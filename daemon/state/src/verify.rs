@@ -14,7 +14,7 @@ use crate::dependency::edges;
 use crate::state::State;
 use crate::table::acl::secret_key;
 use crate::table::children::{DispatchTokenKey, dispatch_token_key};
-use crate::usage::{Footprint, NodeUsage};
+use crate::usage::{NodeUsage, ResourceFootprint};
 
 impl State {
     /// Describes each inconsistency. Empty if the state is consistent.
@@ -40,7 +40,7 @@ impl State {
         for allocation in self.allocations().filter(|allocation| self.holds_resources(allocation)) {
             sums.entry(allocation.node_id)
                 .or_default()
-                .add(&Footprint::from_resources(&allocation.allocated_resources));
+                .add(&ResourceFootprint::from_resources(&allocation.allocated_resources));
         }
         for (id, record) in &self.nodes {
             let sum = sums.remove(id).unwrap_or_default();

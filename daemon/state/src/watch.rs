@@ -2,9 +2,9 @@
 //!
 //! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
-use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
+use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId, SharedStr};
 
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::table::services::ServiceKey;
 
 /// A table; each has an index of its last change.
@@ -130,15 +130,15 @@ pub enum WatchKey {
     /// Any row of a table.
     Table(Table),
     /// A job: its definition, status, versions.
-    Job(JobKey),
+    Job(NamespacedKey),
     /// The allocations of a job.
-    JobAllocations(JobKey),
+    JobAllocations(NamespacedKey),
     /// The evaluations of a job.
-    JobEvaluations(JobKey),
+    JobEvaluations(NamespacedKey),
     /// The deployments of a job.
-    JobDeployments(JobKey),
+    JobDeployments(NamespacedKey),
     /// The summary of a job.
-    Summary(JobKey),
+    Summary(NamespacedKey),
     /// A node.
     Node(NodeId),
     /// The allocations of a node.
@@ -152,7 +152,7 @@ pub enum WatchKey {
     /// The instances of a service, or the nodes that run them.
     Service(ServiceKey),
     /// A variable, by namespace and path.
-    Variable(JobKey),
+    Variable(NamespacedKey),
     /// A key of the key-value store.
-    Kv(Text),
+    Kv(SharedStr),
 }

@@ -37,7 +37,7 @@ impl TestCluster {
         cluster.add_node(NODE);
         cluster
     }
-    fn apply(&mut self, command: Command) -> Applied {
+    fn apply(&mut self, command: Command) -> ApplyResult {
         self.index += 1;
         let applied = self.state.apply(self.index, self.now(), command);
         assert_eq!(self.state.verify(), Vec::<String>::new());
@@ -47,7 +47,7 @@ impl TestCluster {
         Time(self.index as i64 * 1_000).plus(Duration::from_secs(self.clock_offset_secs))
     }
     #[track_caller]
-    fn expect_accepted(&mut self, command: Command) -> Applied {
+    fn expect_accepted(&mut self, command: Command) -> ApplyResult {
         let applied = self.apply(command);
         assert_eq!(applied.response.refused(), None);
         applied
@@ -64,7 +64,7 @@ impl TestCluster {
         change(&mut node);
         self.expect_accepted(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
     }
-    fn set_node_status(&mut self, id: NodeId, status: NodeStatus) -> Applied {
+    fn set_node_status(&mut self, id: NodeId, status: NodeStatus) -> ApplyResult {
         self.expect_accepted(Command::NodeStatus(NodeStatusSet { id, status, ..NodeStatusSet::default() }))
     }
     fn add_node(&mut self, id: NodeId) {
@@ -75,10 +75,10 @@ impl TestCluster {
         node.node_resources.disk.disk_mb = 1000;
         self.apply(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
     }
-    fn register(&mut self, count: i64) -> Applied {
+    fn register(&mut self, count: i64) -> ApplyResult {
         self.register_with(|job| job.task_groups[0].count = count)
     }
-    fn register_with(&mut self, change: impl FnOnce(&mut Job)) -> Applied {
+    fn register_with(&mut self, change: impl FnOnce(&mut Job)) -> ApplyResult {
         let group = TaskGroup {
             name: "web".into(),
             tasks: vec![Task { name: "server".into(), ..Task::default() }],
@@ -140,7 +140,7 @@ impl TestCluster {
             evaluations: vec![],
         }));
     }
-    fn upsert_evaluation(&mut self, status: EvaluationStatus, queued: i64) -> Applied {
+    fn upsert_evaluation(&mut self, status: EvaluationStatus, queued: i64) -> ApplyResult {
         self.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![evaluation(7, status, queued)] }))
     }
     fn stored_allocation(&self, id: u8) -> &Arc<Allocation> {

@@ -16,7 +16,7 @@ use nomadd_model::{
 use nomadd_state::{
     AllocationClientUpdate, AllocationClientUpdates, AllocationDesiredTransitions, AllocationTransition, Command,
     DeploymentAllocHealth, DeploymentDelete, DeploymentStatusSet, EvaluationDelete, EvaluationUpsert, JobDelete,
-    JobDeletion, JobDeregister, JobKey, JobRegister, JobScale, JobStability, NodeDeregister, NodeDrainSet,
+    JobDeletion, JobDeregister, JobRegister, JobScale, JobStability, NamespacedKey, NodeDeregister, NodeDrainSet,
     NodeEligibilitySet, NodeRegister, NodeStatusSet, PlanResults, State, snapshot,
 };
 use proptest::prelude::*;
@@ -128,7 +128,7 @@ fn plan() -> impl Strategy<Value = PlanSpec> {
         })
 }
 
-fn job_name(job: u8) -> nomadd_model::Text {
+fn job_name(job: u8) -> nomadd_model::SharedStr {
     format!("job{job}").into()
 }
 fn allocation_id(number: u8) -> AllocationId {
@@ -226,7 +226,7 @@ fn evaluation(number: u8, job: u8, status: EvaluationStatus, queued: u8) -> Eval
 }
 
 fn to_command(state: &State, operation: &Operation) -> Command {
-    let default_namespace = || nomadd_model::Text::from("default");
+    let default_namespace = || nomadd_model::SharedStr::from("default");
     match operation.clone() {
         Operation::RegisterJob { job: number, count, enforce } => Command::JobRegister(JobRegister {
             job: Arc::new(job(number, count)),
@@ -245,7 +245,7 @@ fn to_command(state: &State, operation: &Operation) -> Command {
         }),
         Operation::DeleteJob { job } => Command::JobDelete(JobDelete {
             jobs: vec![JobDeletion {
-                key: JobKey { namespace: default_namespace(), id: job_name(job) },
+                key: NamespacedKey { namespace: default_namespace(), id: job_name(job) },
                 modify_index: 0,
             }],
         }),

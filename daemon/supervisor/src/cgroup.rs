@@ -65,7 +65,7 @@ impl fmt::Display for Controller {
 
 /// The limits that this host enforces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Enforcement {
+pub struct EnforcedLimits {
     missing: BTreeMap<Controller, String>,
     io_weight_support: IoWeightSupport,
 }
@@ -80,7 +80,7 @@ pub enum IoWeightSupport {
     Unsupported,
 }
 
-impl Enforcement {
+impl EnforcedLimits {
     /// Enforces all controllers except those in `missing`, which maps each to its reason.
     pub fn all_except(missing: BTreeMap<Controller, String>, io_weight_support: IoWeightSupport) -> Self {
         Self { missing, io_weight_support }
@@ -126,7 +126,7 @@ impl Enforcement {
 pub struct Cgroups {
     hierarchies: Hierarchies,
     parent: PathBuf,
-    enforcement: Enforcement,
+    enforcement: EnforcedLimits,
 }
 
 /// An error in planning a task's cgroups.
@@ -178,12 +178,12 @@ impl Cgroups {
                 missing.insert(controller, nomadd_text::without_errno(&reason).into_owned());
             }
         }
-        let enforcement = Enforcement::all_except(missing, hierarchies.detect_io_weight_support());
+        let enforcement = EnforcedLimits::all_except(missing, hierarchies.detect_io_weight_support());
         Self { hierarchies, parent, enforcement }
     }
 
     /// Returns the enforced limits.
-    pub fn enforcement(&self) -> &Enforcement {
+    pub fn enforcement(&self) -> &EnforcedLimits {
         &self.enforcement
     }
 
@@ -294,7 +294,7 @@ mod tests {
     #[test]
     fn note_lists_only_unenforced_limits_that_the_task_sets() {
         let missing = [(Controller::Memory, "x".to_owned()), (Controller::Cpuset, "x".to_owned())];
-        let enforcement = Enforcement::all_except(BTreeMap::from(missing), IoWeightSupport::Unsupported);
+        let enforcement = EnforcedLimits::all_except(BTreeMap::from(missing), IoWeightSupport::Unsupported);
         assert_eq!(enforcement.unenforced_note(&Limits::default()), None);
         let limits = Limits { memory_bytes: Some(1), cores: Some("0".into()), cpu_shares: 5, ..Limits::default() };
         assert_eq!(enforcement.unenforced_note(&limits).as_deref(), Some("not enforced: memory, cpuset"));

@@ -10,7 +10,7 @@ use crate::systemd::{self, Systemd, SystemdError};
 
 /// The value of `client.supervisor`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Choice {
+pub enum SupervisorKind {
     /// Use systemd if the host was booted with it and its bus is reachable (the user bus for a non-root agent), or else
     /// the direct supervisor.
     #[default]
@@ -39,14 +39,18 @@ pub enum ChooseError {
 }
 
 /// Selects and sets up a supervisor.
-pub async fn choose(choice: Choice, config: &Config, runtime: Runtime) -> Result<Arc<dyn Supervisor>, ChooseError> {
+pub async fn choose(
+    choice: SupervisorKind,
+    config: &Config,
+    runtime: Runtime,
+) -> Result<Arc<dyn Supervisor>, ChooseError> {
     if let Some(service) = systemd::service_with_private_mounts() {
         return Err(ChooseError::PrivateMounts(service));
     }
-    if choice != Choice::Direct {
+    if choice != SupervisorKind::Direct {
         match Systemd::connect(config, runtime.clone()).await {
             Ok(systemd) => return Ok(Arc::new(systemd)),
-            Err(error) if choice == Choice::Systemd => return Err(ChooseError::Systemd(error)),
+            Err(error) if choice == SupervisorKind::Systemd => return Err(ChooseError::Systemd(error)),
             Err(reason @ SystemdError::NotBooted) => tracing::debug!(%reason, "tasks do not run as systemd units"),
             Err(reason @ SystemdError::NoManager(_)) => tracing::warn!(%reason, "tasks do not run as systemd units"),
             Err(error) => {

@@ -24,8 +24,8 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::logs::Loss;
-use crate::process::{ExitStatus, SignalError, TaskConditions};
+use crate::logs::LogLoss;
+use crate::process::{ExitStatus, SignalError, TaskWarnings};
 use crate::sys;
 
 /// The timeout for an executor's response. It responds immediately unless the log files' disk hangs.
@@ -90,7 +90,7 @@ impl Connection {
         mut self,
         mut requests: mpsc::Receiver<Request>,
         exit: watch::Sender<Option<ExitStatus>>,
-        conditions: watch::Sender<TaskConditions>,
+        warnings: watch::Sender<TaskWarnings>,
     ) {
         let mut pending = BTreeMap::new();
         let mut next_id = 0_u64;
@@ -101,14 +101,14 @@ impl Connection {
                     Ok(Some(record)) if record.kind() == "exited" => break ExitReport::from_record(&record).ok(),
                     Ok(Some(record)) if record.kind() == "lost" => {
                         if let Ok(loss) = loss_from_record(&record) {
-                            conditions.send_modify(|conditions| conditions.log_loss = loss);
+                            warnings.send_modify(|warnings| warnings.log_loss = loss);
                         }
                     }
                     Ok(Some(record)) if record.kind() == STUCK_PROCESSES => {
-                        conditions.send_if_modified(|conditions| !std::mem::replace(&mut conditions.has_stuck_processes, true));
+                        warnings.send_if_modified(|warnings| !std::mem::replace(&mut warnings.has_stuck_processes, true));
                     }
                     Ok(Some(record)) if record.kind() == PIDS_EXHAUSTED => {
-                        conditions.send_modify(|conditions| conditions.pids_exhausted = true);
+                        warnings.send_modify(|warnings| warnings.pids_exhausted = true);
                     }
                     Ok(Some(record)) => dispatch_response(&record, &mut pending),
                     Ok(None) | Err(_) => break None,
@@ -208,7 +208,7 @@ pub fn exit_status(report: ExitReport) -> ExitStatus {
         error,
         memory_peak,
         cpu_ns,
-        log_loss: Loss { lines: log_lines_lost, bytes: log_bytes_lost },
+        log_loss: LogLoss { lines: log_lines_lost, bytes: log_bytes_lost },
     }
 }
 

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use nomadd_executor::spec::{Cgroup, CgroupOwner};
 use nomadd_runtime::{Runtime, TaskKind};
 
-use crate::cgroup::{CgroupPlan, Cgroups, Controller, Enforcement, Hierarchies};
+use crate::cgroup::{CgroupPlan, Cgroups, Controller, EnforcedLimits, Hierarchies};
 use crate::connection::{self, Parentage};
 use crate::executor_manager::{self, ExecutorManager};
 use crate::process::{AdoptError, AdoptOutcome, Handle, LossReason, Supervisor};
@@ -162,7 +162,7 @@ impl Supervisor for DirectSupervisor {
         self.executors.remove_task_state(id, cgroups, state_directory).await;
     }
 
-    fn enforcement(&self) -> &Enforcement {
+    fn enforcement(&self) -> &EnforcedLimits {
         self.cgroups.enforcement()
     }
 }

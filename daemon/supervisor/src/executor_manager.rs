@@ -27,7 +27,7 @@ use crate::cgroup::CgroupPlan;
 use crate::connection::{self, Connection, Parentage, RESPONSE_TIMEOUT, RecordReader, Request, WARNING_INTERVAL};
 use crate::direct::{Config, JournalMode, SetupError};
 use crate::handle::ExecutorProcess;
-use crate::process::{AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, TaskConditions};
+use crate::process::{AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, TaskWarnings};
 use crate::spec::{self, ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::{container, locate, sys, users};
@@ -54,7 +54,7 @@ pub struct ExecutorManager {
     boot_id: String,
     journal: JournalMode,
     rlimits: Vec<Rlimit>,
-    /// The clock, random seeds and async task registry.
+    /// The clock, random source and async task registry.
     pub runtime: Runtime,
     /// A pool separate from the runtime's, so that starts do not wait for the scheduler.
     pub pool: Pool,
@@ -222,7 +222,7 @@ impl ExecutorManager {
     ) -> Handle {
         let (requests, request_rx) = mpsc::channel(16);
         let ((exit_tx, exit_rx), (conditions_tx, conditions_rx)) =
-            (watch::channel(None), watch::channel(TaskConditions::default()));
+            (watch::channel(None), watch::channel(TaskWarnings::default()));
         let handle = self.new_handle(start_report.clone(), state_directory.clone(), requests, (exit_rx, conditions_rx));
         let (clock, pool) = (self.runtime.clock.clone(), self.pool.clone());
         let connection = Connection { reader, writer, start_report, state_directory, parentage, clock, pool };
@@ -235,7 +235,7 @@ impl ExecutorManager {
         start_report: StartReport,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
-        receivers: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
+        receivers: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskWarnings>),
     ) -> Handle {
         let (executor, runtime) = (self.executor.clone(), self.runtime.clone());
         let pools = (self.pool.clone(), self.exec_pool.clone());
@@ -355,7 +355,7 @@ impl ExecutorManager {
             start_report,
             state_directory,
             requests,
-            (exit_rx, watch::channel(TaskConditions::default()).1),
+            (exit_rx, watch::channel(TaskWarnings::default()).1),
         ))
     }
 

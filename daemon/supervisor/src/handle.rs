@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::connection::{RESPONSE_TIMEOUT, Request, kill_task, signal_task};
 use crate::exec::{self, ExecError, ExecRequest, ExecSession};
-use crate::process::{ExitStatus, Process, SignalError, TaskConditions};
+use crate::process::{ExitStatus, Process, SignalError, TaskWarnings};
 use crate::usage::{self, StatsError, Usage};
 
 pub struct ExecutorProcess {
@@ -25,7 +25,7 @@ pub struct ExecutorProcess {
     state_directory: PathBuf,
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<ExitStatus>>,
-    conditions: watch::Receiver<TaskConditions>,
+    warnings: watch::Receiver<TaskWarnings>,
     executor: PathBuf,
     runtime: Runtime,
     pool: Pool,
@@ -37,12 +37,12 @@ impl ExecutorProcess {
         start_report: StartReport,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
-        (exit, conditions): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskConditions>),
+        (exit, warnings): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskWarnings>),
         executor: PathBuf,
         runtime: Runtime,
         (pool, exec_pool): (Pool, Pool),
     ) -> Self {
-        Self { start_report, state_directory, requests, exit, conditions, executor, runtime, pool, exec_pool }
+        Self { start_report, state_directory, requests, exit, warnings, executor, runtime, pool, exec_pool }
     }
 
     fn has_exited(&self) -> bool {
@@ -135,8 +135,8 @@ impl Process for ExecutorProcess {
         Some(self.start_report.pid)
     }
 
-    fn conditions(&self) -> watch::Receiver<TaskConditions> {
-        self.conditions.clone()
+    fn warnings(&self) -> watch::Receiver<TaskWarnings> {
+        self.warnings.clone()
     }
 
     async fn destroy(&self) {

@@ -26,15 +26,15 @@ pub mod systemd;
 pub mod usage;
 pub mod users;
 
-pub use cgroup::{Controller, Enforcement};
-pub use choose::{Choice, ChooseError, choose};
+pub use cgroup::{Controller, EnforcedLimits};
+pub use choose::{ChooseError, SupervisorKind, choose};
 pub use container::ContainerSpec;
 pub use direct::{Config, DirectSupervisor, JournalMode};
 pub use disk::disk_for_path;
 pub use exec::{ExecError, ExecRequest, ExecSession, TerminalSize};
 pub use locate::{find_executor as executor_program, find_launcher as launcher_program};
 pub use process::{
-    AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, TaskConditions,
+    AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, TaskWarnings,
 };
 pub use spec::{CgroupOverride, DiskLimit, DiskLimitKind, Labels, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId};
 pub use start::StartError;

@@ -2,5 +2,5 @@
 //! depend on the executor.
 
 pub use nomadd_executor::logs::{
-    LogFile, Loss, Rotation, Stream, Writer, file_name, list, parse_dropped_lines, parse_index,
+    LogFile, LogLoss, Rotation, Stream, Writer, file_name, list, parse_dropped_lines, parse_index,
 };

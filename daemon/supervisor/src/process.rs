@@ -11,9 +11,9 @@ use async_trait::async_trait;
 use nomadd_model::Time;
 use tokio::sync::watch;
 
-use crate::cgroup::Enforcement;
+use crate::cgroup::EnforcedLimits;
 use crate::exec::{ExecError, ExecRequest, ExecSession};
-use crate::logs::Loss;
+use crate::logs::LogLoss;
 use crate::signals;
 use crate::spec::{ProcessSpec, TaskHandleId};
 use crate::start::StartError;
@@ -42,7 +42,7 @@ pub trait Supervisor: Send + Sync {
     async fn remove_orphans(&self, _node: &str, _known: &BTreeSet<String>) {}
 
     /// Returns the limits that this host enforces.
-    fn enforcement(&self) -> &Enforcement;
+    fn enforcement(&self) -> &EnforcedLimits;
 
     /// Notifies the supervisor that the agent is stopping, so that later task starts do not wait for the agent's stop
     /// to finish.
@@ -127,7 +127,7 @@ pub struct ExitStatus {
     /// The CPU time, in nanoseconds.
     pub cpu_ns: u64,
     /// Output that could not be written to its log files.
-    pub log_loss: Loss,
+    pub log_loss: LogLoss,
 }
 
 impl ExitStatus {
@@ -139,9 +139,9 @@ impl ExitStatus {
 
 /// Abnormal conditions of a running task.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TaskConditions {
+pub struct TaskWarnings {
     /// Output that could not be written to the log files.
-    pub log_loss: Loss,
+    pub log_loss: LogLoss,
     /// Whether the main process has exited while other processes survive SIGKILL.
     pub has_stuck_processes: bool,
     /// Whether the task has hit its process limit.
@@ -186,7 +186,7 @@ pub trait Process: Send + Sync {
     /// Returns the main process's ID, if there is a real process.
     fn pid(&self) -> Option<i32>;
     /// Returns a receiver for the task's conditions. They never change for a task without an executor.
-    fn conditions(&self) -> watch::Receiver<TaskConditions>;
+    fn warnings(&self) -> watch::Receiver<TaskWarnings>;
     /// Kills it if it runs, and removes its cgroups and state directory.
     async fn destroy(&self);
 }
@@ -280,8 +280,8 @@ impl Handle {
     }
 
     /// Returns a receiver for the task's conditions.
-    pub fn conditions(&self) -> watch::Receiver<TaskConditions> {
-        self.0.conditions()
+    pub fn warnings(&self) -> watch::Receiver<TaskWarnings> {
+        self.0.warnings()
     }
 
     /// Kills it if it runs, and removes its cgroups and state directory.

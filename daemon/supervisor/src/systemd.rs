@@ -23,7 +23,7 @@ use nomadd_runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::{OwnedObjectPath, Variant};
 
-use crate::cgroup::{self, CgroupPlan, Cgroups, Controller, ControllerRoot, Enforcement, Hierarchies};
+use crate::cgroup::{self, CgroupPlan, Cgroups, Controller, ControllerRoot, EnforcedLimits, Hierarchies};
 use crate::connection::Parentage;
 use crate::direct::{Config, SetupError};
 use crate::executor_manager::{self, ExecutorManager};
@@ -91,7 +91,7 @@ pub struct Systemd {
     slice: ParentSlice,
     hierarchies: Hierarchies,
     cgroup_version: CgroupVersion,
-    enforcement: Enforcement,
+    enforcement: EnforcedLimits,
     /// Whether an allocation's slice can be created with its CPU weight.
     supports_slice_weights: bool,
     /// The v1 cpuset hierarchy, which systemd does not manage.
@@ -432,7 +432,7 @@ impl Supervisor for Systemd {
         }
     }
 
-    fn enforcement(&self) -> &Enforcement {
+    fn enforcement(&self) -> &EnforcedLimits {
         &self.enforcement
     }
 
@@ -465,7 +465,7 @@ fn is_sibling(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
 }
 
 /// Returns the enforced limits: those whose controller the host has, whether or not systemd manages it.
-fn enforcement(hierarchies: &Hierarchies, cpuset_cgroups: Option<&Cgroups>) -> Enforcement {
+fn enforcement(hierarchies: &Hierarchies, cpuset_cgroups: Option<&Cgroups>) -> EnforcedLimits {
     let mut missing = BTreeMap::new();
     for controller in Controller::ALL {
         if hierarchies.root_of(controller).is_none() {
@@ -477,7 +477,7 @@ fn enforcement(hierarchies: &Hierarchies, cpuset_cgroups: Option<&Cgroups>) -> E
             cpuset_cgroups.enforcement().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
         missing_cpuset.map(|(controller, reason)| (controller, reason.to_owned()))
     }));
-    Enforcement::all_except(missing, hierarchies.detect_io_weight_support())
+    EnforcedLimits::all_except(missing, hierarchies.detect_io_weight_support())
 }
 
 /// Writes the slices' drop-in files and returns whether any changed. An allocation's slice must stop with its last

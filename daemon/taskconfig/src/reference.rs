@@ -120,7 +120,7 @@ impl Reference {
     }
 
     /// Returns the short form without default parts, which Docker calls the familiar name.
-    pub fn familiar(&self) -> String {
+    pub fn familiar_name(&self) -> String {
         let repository = match self.registry == DEFAULT_REGISTRY {
             true => self.repository.strip_prefix(OFFICIAL_PREFIX).unwrap_or(&self.repository).to_owned(),
             false => format!("{}/{}", self.registry, self.repository),
@@ -198,7 +198,7 @@ mod tests {
 
     fn check(text: &str, full: &str, familiar: &str) {
         let reference = Reference::parse(text).unwrap();
-        assert_eq!((reference.to_string().as_str(), reference.familiar().as_str()), (full, familiar));
+        assert_eq!((reference.to_string().as_str(), reference.familiar_name().as_str()), (full, familiar));
         assert_eq!(Reference::parse(full).unwrap(), reference, "the full name round-trips");
     }
 

@@ -18,7 +18,7 @@ pub(crate) use time::time_record;
 
 use crate::error::{CallError, CallResult, fail};
 use crate::limits::MAX_GENERATED_ITEMS;
-use crate::pass::Pass;
+use crate::pass::RenderPass;
 use crate::value::{Map, Value};
 
 /// A template function. A piped value is its last argument.
@@ -113,7 +113,7 @@ pub(crate) fn insert_checked(map: &Rc<Map>, key: &str, value: &Value) -> CallRes
 }
 
 impl Function {
-    pub fn call(&self, pass: &Pass, arguments: &[Value]) -> CallResult {
+    pub fn call(&self, pass: &RenderPass, arguments: &[Value]) -> CallResult {
         let Self { min_arguments: min, max_arguments: max, .. } = *self;
         match arguments.len() {
             got if got < min && min < max => fail!("wrong number of arguments: want at least {min}, got {got}"),
@@ -125,7 +125,7 @@ impl Function {
 
 /// One call of a function. Errors about an argument name its type and never its value.
 pub(crate) struct Call<'a> {
-    pub pass: &'a Pass,
+    pub pass: &'a RenderPass,
     pub arguments: &'a [Value],
 }
 

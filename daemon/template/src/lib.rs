@@ -25,7 +25,7 @@ pub use limits::{MAX_DEPENDENCIES, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES};
 pub use request::{Engine, Inputs, RenderResult, Request, SecretOperation, SecretQuery, SockaddrFn, UnknownEngine};
 
 use crate::limits::{MAX_DELIMITER_BYTES, STACK_BYTES};
-use crate::pass::Pass;
+use crate::pass::RenderPass;
 
 /// Checks the syntax of a template and that nomadd has all of its functions. Empty delimiters are the default ones.
 ///
@@ -48,7 +48,7 @@ pub fn render(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) ->
 }
 
 fn render_on_current_thread(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) -> RenderResult {
-    let pass = Arc::new(Pass::new(request, inputs, sockaddr));
+    let pass = Arc::new(RenderPass::new(request, inputs, sockaddr));
     let Request { text, engine, left_delim, right_delim, .. } = &pass.request;
     let output = check_size(text, left_delim, right_delim).and_then(|(left, right)| {
         let output = match engine {

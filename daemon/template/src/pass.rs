@@ -11,7 +11,7 @@ use crate::limits::MAX_DEPENDENCIES;
 use crate::redact::redact;
 use crate::request::{Inputs, RenderResult, Request, SecretQuery, SockaddrFn};
 
-pub(crate) struct Pass {
+pub(crate) struct RenderPass {
     pub request: Request,
     pub sockaddr: Option<SockaddrFn>,
     inputs: Inputs,
@@ -33,7 +33,7 @@ impl Dependencies {
     }
 }
 
-impl Pass {
+impl RenderPass {
     pub fn new(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) -> Self {
         Self { request, sockaddr, inputs, dependencies: Mutex::default() }
     }

@@ -9,7 +9,7 @@ use tera::{Context, Delimiters, Tera};
 
 use crate::error::{ErrorKind, Position, TemplateError};
 use crate::limits::{MAX_OUTPUT_BYTES, output_too_large};
-use crate::pass::Pass;
+use crate::pass::RenderPass;
 use crate::request::{Inputs, Request};
 
 /// The name has no suffix, so tera escapes nothing.
@@ -23,10 +23,10 @@ const MAX_COPIED_BYTES: usize = 1 << 28;
 const MAX_REPORTED_BYTES: usize = 1 << 24;
 
 pub(crate) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
-    compile(text, left, right, &Arc::new(Pass::new(Request::default(), Inputs::default(), None))).map(drop)
+    compile(text, left, right, &Arc::new(RenderPass::new(Request::default(), Inputs::default(), None))).map(drop)
 }
 
-pub(crate) fn render(pass: &Arc<Pass>, left: &str, right: &str) -> Result<Vec<u8>, TemplateError> {
+pub(crate) fn render(pass: &Arc<RenderPass>, left: &str, right: &str) -> Result<Vec<u8>, TemplateError> {
     let tera = compile(&pass.request.text, left, right, pass)?;
     let mut output = BoundedOutput(Vec::new());
     tera.render_to(TEMPLATE_NAME, &Context::new(), &mut output)
@@ -34,7 +34,7 @@ pub(crate) fn render(pass: &Arc<Pass>, left: &str, right: &str) -> Result<Vec<u8
     Ok(output.0)
 }
 
-fn compile(text: &str, left: &str, right: &str, pass: &Arc<Pass>) -> Result<Tera, TemplateError> {
+fn compile(text: &str, left: &str, right: &str, pass: &Arc<RenderPass>) -> Result<Tera, TemplateError> {
     check_cost(text)?;
     let mut tera = Tera::default();
     let delimiters = Delimiters {

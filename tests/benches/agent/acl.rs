@@ -6,10 +6,10 @@ use nomadd_tests::acl::{ACL_ENABLED, Token};
 use nomadd_tests::agent::DURABLE_CONFIG;
 use nomadd_tests::cluster::{client, server};
 use nomadd_tests::load::http::Connection;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 use super::throughput::{measure_reads, registration_requests, send_all};
 
 const JOBS: usize = 4_000;
@@ -35,7 +35,7 @@ pub async fn overhead() {
         print_row(
             &format!("{name} with ACLs, of those without"),
             "%",
-            Better::Higher,
+            GoalDirection::Higher,
             &samples,
             90.0,
             "a token of 10 policies",
@@ -69,12 +69,20 @@ pub async fn revocation() {
     let mut samples = Vec::new();
     for _ in 0..5 {
         let token = root.create(&servers[0], "monitor", &["agent { policy = \"read\" }"]).await;
-        let mut stream = until("the stream is open", || token.open_stream(&node, "GET", "/v1/agent/monitor", "")).await;
+        let mut stream =
+            wait_until("the stream is open", || token.open_stream(&node, "GET", "/v1/agent/monitor", "")).await;
         assert_eq!(stream.status, 200);
         let started = Instant::now();
         root.send(&servers[0], "DELETE", &format!("/v1/acl/token/{}", token.accessor), &Value::Null).await;
         stream.read_to_end().await;
         samples.push(started.elapsed().as_secs_f64());
     }
-    print_row("a deleted token's stream on a client ends", "s", Better::Lower, &samples, 1.0, "one server, one client");
+    print_row(
+        "a deleted token's stream on a client ends",
+        "s",
+        GoalDirection::Lower,
+        &samples,
+        1.0,
+        "one server, one client",
+    );
 }

@@ -10,7 +10,7 @@ use nomadd_tests::{Agent, Cluster};
 use serde_json::{Value, json};
 
 use super::footprint::rss_megabytes;
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 
 const CONNECTIONS: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ pub async fn dispatch_throughput() {
         samples.push(COUNT as f64 / started.elapsed().as_secs_f64());
     }
     let load = "16 keep-alive connections, one durable server that places the children on 100 simulated nodes";
-    print_row("durable dispatches over HTTP", "dispatches/s", Better::Higher, &samples, 5_000.0, load);
+    print_row("durable dispatches over HTTP", "dispatches/s", GoalDirection::Higher, &samples, 5_000.0, load);
 }
 
 /// The time from the scheduled launch until an API client sees the last of 1,000 children.
@@ -67,7 +67,7 @@ pub async fn periodic_launch_delay() {
     print_row(
         "1,000 periodic jobs due in the same second: lateness of the last launch",
         "ms",
-        Better::Lower,
+        GoalDirection::Lower,
         &samples,
         300.0,
         load,
@@ -91,7 +91,7 @@ pub async fn memory_after_gc() {
         assert!(nodes.wait_for_count("stopped", wave * WAVE, TIMEOUT).await, "{}", nodes.counts());
         send_all(server, vec![encode_request("PUT", "/v1/system/gc", b"")]).await;
     }
-    nomadd_tests::until("only the parent job remains", || async {
+    nomadd_tests::wait_until("only the parent job remains", || async {
         send_all(server, vec![encode_request("PUT", "/v1/system/gc", b"")]).await;
         let remaining = server.get("/v1/jobs").await.as_array().map(Vec::len);
         if remaining == Some(1) { Ok(()) } else { Err(remaining) }
@@ -104,7 +104,7 @@ pub async fn memory_after_gc() {
     print_row(
         "an agent after 50,000 children have run and been collected",
         "MB",
-        Better::Lower,
+        GoalDirection::Lower,
         &[rss_megabytes(server.pid())],
         60.0,
         load,

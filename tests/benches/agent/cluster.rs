@@ -16,13 +16,13 @@ use nomadd_runtime::Runtime;
 use nomadd_tests::cluster::ExtraConfig;
 use nomadd_tests::load::http::{self, encode_request};
 use nomadd_tests::load::simulated::SimulatedNodes;
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::footprint::{cpu_nanoseconds, rss_megabytes};
-use super::report::{Better, percentile, print_row};
+use super::report::{GoalDirection, percentile, print_row};
 
 const ROUNDS: usize = 20;
 /// The timeout of each benchmark step.
@@ -87,8 +87,8 @@ pub async fn failover() {
             cluster.servers[leader].restart().await;
         }
         let load = "3 servers on this host; the longest gap between two writes of a client that writes continuously";
-        print_row(&format!("{name}, p50"), "ms", Better::Lower, &samples, median_goal, load);
-        print_row(&format!("{name}, max"), "ms", Better::Lower, &[percentile(&samples, 1.0)], max_goal, load);
+        print_row(&format!("{name}, p50"), "ms", GoalDirection::Lower, &samples, median_goal, load);
+        print_row(&format!("{name}, max"), "ms", GoalDirection::Lower, &[percentile(&samples, 1.0)], max_goal, load);
     }
 }
 
@@ -132,7 +132,7 @@ pub async fn follower_write_throughput() {
 /// Each of 1,024 nodes sends events of 1 KiB, one at a time.
 async fn node_event_throughput(follower: &str, files: TlsFiles) {
     let network = Network::new(NetworkConfig::with_tls("global", files), Runtime::real(2)).expect("certificates");
-    let connection = network.connection(follower, TrafficClass::Calls);
+    let connection = network.connection(follower, TrafficClass::SmallRpcs);
     let mut nodes = Vec::new();
     for number in 1..=IN_FLIGHT {
         let id = NodeId::from_random(std::array::from_fn(|index| (number >> (index % 2 * 8)) as u8));
@@ -163,7 +163,7 @@ async fn node_event_throughput(follower: &str, files: TlsFiles) {
     let rate = completed as f64 / started_at.elapsed().as_secs_f64();
     let load =
         "events of 1 KiB of 1,024 nodes over RPC, mutual TLS everywhere, 3 servers on one disk, all on this host";
-    print_row("1 KiB durable writes through a follower", "writes/s", Better::Higher, &[rate], 40_000.0, load);
+    print_row("1 KiB durable writes through a follower", "writes/s", GoalDirection::Higher, &[rate], 40_000.0, load);
 }
 
 /// Retries a call until it is accepted, since leadership may move on a busy host.
@@ -207,7 +207,7 @@ async fn job_throughput(follower: &Agent) {
     }
     let rate = completed as f64 / started_at.elapsed().as_secs_f64();
     let load = "jobs of 1 KiB over HTTP, 1,024 in flight, mutual TLS between the 3 servers, all on this host";
-    print_row("jobs of 1 KiB through a follower", "jobs/s", Better::Higher, &[rate], 5_000.0, load);
+    print_row("jobs of 1 KiB through a follower", "jobs/s", GoalDirection::Higher, &[rate], 5_000.0, load);
 }
 
 /// Join time and idle cost of a client in a cluster of 5,000 nodes.
@@ -219,7 +219,7 @@ pub async fn client_join_and_idle_cost() {
     let mut client = nomadd_tests::cluster::client("c1", &cluster.servers);
     let started_at = Instant::now();
     client.spawn();
-    until("the client is ready", || async {
+    wait_until("the client is ready", || async {
         let agent_self = nomadd_tests::cluster::try_get(&client, "/v1/agent/self").await?;
         let id = agent_self["stats"]["client"]["node_id"].as_str().unwrap_or_default().to_owned();
         let node = nomadd_tests::cluster::try_get(&cluster.servers[0], &format!("/v1/node/{id}?stale=true")).await?;
@@ -228,14 +228,28 @@ pub async fn client_join_and_idle_cost() {
     .await;
     let load = format!("3 servers, {NODES} simulated nodes without gossip, all on this host");
     let join_ms = started_at.elapsed().as_secs_f64() * 1000.0;
-    print_row("a new client joins a cluster of 5,000 nodes → ready", "ms", Better::Lower, &[join_ms], 1000.0, &load);
+    print_row(
+        "a new client joins a cluster of 5,000 nodes → ready",
+        "ms",
+        GoalDirection::Lower,
+        &[join_ms],
+        1000.0,
+        &load,
+    );
     tokio::time::sleep(Duration::from_secs(10)).await;
     let (cpu_before, started) = (cpu_nanoseconds(client.pid()), Instant::now());
     tokio::time::sleep(Duration::from_secs(20)).await;
     let cpu_fraction = (cpu_nanoseconds(client.pid()) - cpu_before) as f64 / started.elapsed().as_nanos() as f64;
     let load = format!("{load}; over 20 s");
-    print_row("idle client among 5,000 nodes: CPU", "% of a core", Better::Lower, &[cpu_fraction * 100.0], 1.0, &load);
+    print_row(
+        "idle client among 5,000 nodes: CPU",
+        "% of a core",
+        GoalDirection::Lower,
+        &[cpu_fraction * 100.0],
+        1.0,
+        &load,
+    );
     let memory = rss_megabytes(client.pid());
-    print_row("idle client among 5,000 nodes: resident memory", "MB", Better::Lower, &[memory], 30.0, &load);
+    print_row("idle client among 5,000 nodes: resident memory", "MB", GoalDirection::Lower, &[memory], 30.0, &load);
     cluster.clients.push(client);
 }

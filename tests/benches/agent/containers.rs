@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::load::http::{Connection, encode_request};
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
 use super::footprint::pss_megabytes;
-use super::report::{Better, print_latency_rows, print_row};
+use super::report::{GoalDirection, print_latency_rows, print_row};
 use super::tasks::shell_job;
 
 const JOBS: usize = 70;
@@ -51,14 +51,14 @@ pub async fn startup_latency_and_memory() {
     }
     let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARMUP_JOBS);
     print_latency_rows("PUT /v1/jobs to the container running", &samples, 80.0, &load);
-    let executors = until("the purged containers have exited", || async {
+    let executors = wait_until("the purged containers have exited", || async {
         let children = process::children(agent.pid());
         if children.len() == RUNNING_CONTAINERS { Ok(children) } else { Err(children) }
     })
     .await;
     let sizes: Vec<f64> = executors.into_iter().map(pss_megabytes).collect();
     let load = format!("{RUNNING_CONTAINERS} containers; the executor, since the launcher has exited");
-    print_row("memory overhead per container (PSS)", "MB", Better::Lower, &sizes, 1.0, &load);
+    print_row("memory overhead per container (PSS)", "MB", GoalDirection::Lower, &sizes, 1.0, &load);
 }
 
 fn container_job(name: &str, image: &str) -> Value {

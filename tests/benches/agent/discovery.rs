@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use nomadd_api::Request;
 use nomadd_tests::agent::free_port;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 
-use super::report::{Better, print_latency_rows, print_row};
+use super::report::{GoalDirection, print_latency_rows, print_row};
 use super::tasks::shell_job;
 
 async fn put(agent: &Agent, path: &str, body: &Value) {
@@ -47,7 +47,7 @@ pub async fn template_render_latency() {
         let mut job = shell_job("reader", "service", count, &script);
         job["Job"]["TaskGroups"][0]["Tasks"][0]["Templates"] = variable_template();
         run_job(&agent, &job, count).await;
-        let files: Vec<PathBuf> = until("every task has reported its file path", || async {
+        let files: Vec<PathBuf> = wait_until("every task has reported its file path", || async {
             let text = std::fs::read_to_string(&paths).unwrap_or_default();
             if text.lines().count() == count { Ok(text.lines().map(PathBuf::from).collect()) } else { Err(text) }
         })
@@ -65,7 +65,7 @@ pub async fn template_render_latency() {
             samples.push(start.elapsed().as_secs_f64() * 1000.0);
         }
         let name = format!("PUT /v1/var to the rewritten files of {count} tasks");
-        print_row(&name, "ms", Better::Lower, &samples, goal, &format!("{rounds} changes; wait and splay 0"));
+        print_row(&name, "ms", GoalDirection::Lower, &samples, goal, &format!("{rounds} changes; wait and splay 0"));
     }
 }
 
@@ -129,7 +129,7 @@ pub async fn dns_throughput() {
     print_row(
         "DNS answers for a service of 10 instances",
         "/s",
-        Better::Higher,
+        GoalDirection::Higher,
         &samples,
         50_000.0,
         "UDP, 32 in flight",
@@ -161,7 +161,7 @@ pub async fn idle_check_cost() {
         json!([{"Name": "checked", "Address": "127.0.0.1", "PortLabel": port, "Checks": checks}]);
     run_job(&agent, &job, 100).await;
     let instances = || agent.get("/v1/service/checked?provider=consul");
-    until("all checks pass", || async {
+    wait_until("all checks pass", || async {
         let passing = instances()
             .await
             .as_array()
@@ -187,7 +187,7 @@ pub async fn idle_check_cost() {
     print_row(
         "CPU of 2,000 http checks every 10 s",
         "% of a core",
-        Better::Lower,
+        GoalDirection::Lower,
         &[(cpu_ticks() - first_ticks) / 20.0],
         10.0,
         load,
@@ -195,7 +195,7 @@ pub async fn idle_check_cost() {
     print_row(
         "Raft writes while no check changes",
         "entries",
-        Better::Lower,
+        GoalDirection::Lower,
         &[applied_index().await - first_index],
         0.0,
         load,

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::json;
 
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 use super::throughput::register_jobs;
 use nomadd_tests::load::http::{Connection, encode_request};
 
@@ -24,12 +24,12 @@ pub async fn idle_agent() {
     print_row(
         "idle agent: resident memory",
         "MB",
-        Better::Lower,
+        GoalDirection::Lower,
         &[rss_megabytes(agent.pid())],
         30.0,
         "agent -dev, 20 s after its start",
     );
-    print_row("idle agent: CPU", "% of a core", Better::Lower, &[cpu_fraction * 100.0], 0.2, "over 15 s");
+    print_row("idle agent: CPU", "% of a core", GoalDirection::Lower, &[cpu_fraction * 100.0], 0.2, "over 15 s");
 
     register_jobs(agent.port, 16, PURGED_JOBS, "gone").await;
     let mut connection = Connection::open(agent.port).await.expect("a connection");
@@ -38,7 +38,7 @@ pub async fn idle_agent() {
         assert!(reply.is_ok_and(|reply| reply.status == 200), "the purge request failed");
     }
     connection.send(&encode_request("PUT", "/v1/system/gc", b"")).await.expect("a response");
-    until("all evaluations are garbage collected", || async {
+    wait_until("all evaluations are garbage collected", || async {
         let mut connection = Connection::open(agent.port).await.map_err(|error| error.to_string())?;
         let evaluations = connection.get("/v1/evaluations").await.json();
         match evaluations.as_array() {
@@ -59,7 +59,7 @@ pub async fn idle_agent() {
     print_row(
         "agent after 10,000 jobs registered and purged: resident memory",
         "MB",
-        Better::Lower,
+        GoalDirection::Lower,
         &[rss_megabytes(agent.pid())],
         40.0,
         load,
@@ -84,7 +84,7 @@ async fn measure_driver(driver: &str, goal: f64) {
     assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
     // A development agent's data directory is temporary, so tasks are identified by the job in their environment and by
     // their parents.
-    let helpers = until("all tasks run", || async {
+    let helpers = wait_until("all tasks run", || async {
         let tasks: Vec<u32> = process::with_environment("NOMAD_JOB_ID=many\0")
             .into_iter()
             .filter(|pid| process_name(*pid) == "sleep")
@@ -98,7 +98,7 @@ async fn measure_driver(driver: &str, goal: f64) {
     let mean = sizes.iter().sum::<f64>() / TASKS as f64;
     let load = format!("{TASKS} tasks, {} helper processes, mean PSS per task", helpers.len());
     let row_name = format!("each running {driver} task: memory of all helper processes");
-    print_row(&row_name, "MB", Better::Lower, &[mean], goal, &load);
+    print_row(&row_name, "MB", GoalDirection::Lower, &[mean], goal, &load);
 }
 
 fn proc_field(pid: u32, file: &str, key: &str) -> Option<f64> {

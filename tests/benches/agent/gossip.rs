@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use nomadd_gossip::hosts::idle_bytes_per_second;
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 
-use super::report::{Better, percentile, print_row};
+use super::report::{GoalDirection, percentile, print_row};
 
 const HOSTS: usize = 50;
 /// The time for join broadcasts to finish. Traffic is then counted for `SAMPLE_WINDOW`.
@@ -34,7 +34,7 @@ async fn form_cluster(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, 
         );
         host.start_agent("agent", "-config=/tmp/agent.hcl");
     }
-    until("all nodes are ready", || async {
+    wait_until("all nodes are ready", || async {
         let ready = nodes_with_status(&server, "ready").await?.len();
         if ready == clients { Ok(()) } else { Err(format!("{ready} are ready")) }
     })
@@ -76,8 +76,8 @@ pub async fn failure_detection_time() {
         }
         let (name, load) =
             ("a host vanishes → down, with its HTTP port unreachable from the servers", "1 server, 12 clients");
-        print_row(&format!("{name}: p50"), "s", Better::Lower, &samples, 3.0, load);
-        print_row(&format!("{name}: max"), "s", Better::Lower, &[percentile(&samples, 1.0)], 5.0, load);
+        print_row(&format!("{name}: p50"), "s", GoalDirection::Lower, &samples, 3.0, load);
+        print_row(&format!("{name}: max"), "s", GoalDirection::Lower, &[percentile(&samples, 1.0)], 5.0, load);
     });
 }
 
@@ -101,7 +101,7 @@ pub async fn false_positives_under_loss() {
             print_row(
                 &format!("false down {name}"),
                 "nodes",
-                Better::Lower,
+                GoalDirection::Lower,
                 &[(down_count() - before) as f64],
                 0.0,
                 load,
@@ -143,7 +143,7 @@ pub async fn idle_traffic() {
         print_row(
             "gossip of an idle client among 50 real hosts",
             "KB/s",
-            Better::Lower,
+            GoalDirection::Lower,
             &samples,
             1.0,
             "sent and received, with IP headers",
@@ -151,5 +151,12 @@ pub async fn idle_traffic() {
     });
     let rate = idle_bytes_per_second(5000).expect("the member sees all others as alive") / 1e3;
     let load = "one real member among 4,999 scripted ones, encrypted, for 10 simulated minutes";
-    print_row("gossip of an idle client among 5,000 in simulated time", "KB/s", Better::Lower, &[rate], 5.0, load);
+    print_row(
+        "gossip of an idle client among 5,000 in simulated time",
+        "KB/s",
+        GoalDirection::Lower,
+        &[rate],
+        5.0,
+        load,
+    );
 }

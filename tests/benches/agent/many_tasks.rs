@@ -8,7 +8,7 @@ use nomadd_tests::{Agent, process};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 use super::tasks::shell_job;
 
 const TASKS: usize = 200;
@@ -67,7 +67,7 @@ pub async fn start_rate_and_adoption_time() {
         assert!(task_pids() == pids_before, "a task was restarted or killed");
         agent.wait_until_node_ready().await;
         agent.ctl(&["job", "stop", "-purge", "-detach", &name]).await.expect_ok();
-        nomadd_tests::until("all task processes have exited", || async {
+        nomadd_tests::wait_until("all task processes have exited", || async {
             let remaining = process::with_environment(&directory).len();
             if remaining == 0 { Ok(()) } else { Err(remaining) }
         })
@@ -77,7 +77,7 @@ pub async fn start_rate_and_adoption_time() {
     print_row(
         "200 tasks started by the agent itself, PUT to the last process",
         "1/s",
-        Better::Higher,
+        GoalDirection::Higher,
         &start_rates,
         300.0,
         &load,
@@ -86,7 +86,7 @@ pub async fn start_rate_and_adoption_time() {
     print_row(
         "kill -9 with 200 running tasks, restart to all adopted",
         "ms",
-        Better::Lower,
+        GoalDirection::Lower,
         &adoption_times,
         1000.0,
         &load,

@@ -4,24 +4,24 @@ use serde_json::json;
 
 /// Whether a lower or a higher value is better.
 #[derive(Clone, Copy)]
-pub enum Better {
+pub enum GoalDirection {
     Lower,
     Higher,
 }
 
 /// Prints one row, whose value is the median of the samples. `load` describes the workload and setup.
-pub fn print_row(name: &str, unit: &str, better: Better, samples: &[f64], goal: f64, load: &str) {
+pub fn print_row(name: &str, unit: &str, better: GoalDirection, samples: &[f64], goal: f64, load: &str) {
     print_json_line(name, unit, better, samples, percentile(samples, 0.5), goal, load);
 }
 
 /// Prints the median against its goal, and the 99th percentile against four times the median.
 pub fn print_latency_rows(name: &str, samples: &[f64], goal: f64, load: &str) {
     let median = percentile(samples, 0.5);
-    print_json_line(&format!("{name}, p50"), "ms", Better::Lower, samples, median, goal, load);
+    print_json_line(&format!("{name}, p50"), "ms", GoalDirection::Lower, samples, median, goal, load);
     print_json_line(
         &format!("{name}, p99"),
         "ms",
-        Better::Lower,
+        GoalDirection::Lower,
         samples,
         percentile(samples, 0.99),
         4.0 * median,
@@ -29,12 +29,12 @@ pub fn print_latency_rows(name: &str, samples: &[f64], goal: f64, load: &str) {
     );
 }
 
-fn print_json_line(name: &str, unit: &str, better: Better, samples: &[f64], value: f64, goal: f64, load: &str) {
+fn print_json_line(name: &str, unit: &str, better: GoalDirection, samples: &[f64], value: f64, goal: f64, load: &str) {
     let round = |value: f64| (value * 1000.0).round() / 1000.0;
     let samples: Vec<f64> = samples.iter().copied().map(round).collect();
     let better = match better {
-        Better::Lower => "lower",
-        Better::Higher => "higher",
+        GoalDirection::Lower => "lower",
+        GoalDirection::Higher => "higher",
     };
     let command = "cargo bench -p nomadd-tests";
     let line = json!({

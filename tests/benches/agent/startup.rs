@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use nomadd_tests::Agent;
 use nomadd_tests::agent::{DURABLE_CONFIG, binary};
 
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 use super::throughput::register_jobs;
 use nomadd_tests::load::http::Connection;
 
@@ -24,7 +24,7 @@ pub async fn time_to_ready() {
         poll_until(agent.port, "/v1/nodes", |nodes| nodes[0]["Status"] == "ready").await;
         samples.push(started.elapsed().as_secs_f64() * 1000.0);
     }
-    print_row("agent -dev from exec to a ready node", "ms", Better::Lower, &samples, 100.0, "idle host, median");
+    print_row("agent -dev from exec to a ready node", "ms", GoalDirection::Lower, &samples, 100.0, "idle host, median");
 }
 
 /// Time from a restart after kill -9 until an agent with 1,000 jobs serves them.
@@ -43,7 +43,7 @@ pub async fn restart_after_kill() {
     print_row(
         "kill -9 with 1,000 jobs, restart to serving",
         "ms",
-        Better::Lower,
+        GoalDirection::Lower,
         &samples,
         150.0,
         "jobs of count 0; GET /v1/jobs lists all",
@@ -64,7 +64,7 @@ pub async fn cli_latency() {
         samples.push(started.elapsed().as_secs_f64() * 1000.0);
         assert!(output.is_ok_and(|output| output.status.success()), "nomadctl job status failed");
     }
-    print_row("nomadctl job status as a process", "ms", Better::Lower, &samples, 8.0, "10 jobs, median of 40");
+    print_row("nomadctl job status as a process", "ms", GoalDirection::Lower, &samples, 8.0, "10 jobs, median of 40");
 }
 
 /// Polls `path` until `accepts` returns true for the response.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::report::{Better, print_latency_rows, print_row};
+use super::report::{GoalDirection, print_latency_rows, print_row};
 use nomadd_tests::load::http::{Connection, encode_request};
 
 const JOBS: usize = 120;
@@ -98,7 +98,7 @@ pub async fn batch_duration() {
     print_row(
         "one batch job, count 200, /bin/true: all complete",
         "s",
-        Better::Lower,
+        GoalDirection::Lower,
         &samples,
         1.0,
         "median of 5 jobs",

@@ -9,7 +9,7 @@ use nomadd_tests::Agent;
 use nomadd_tests::agent::DURABLE_CONFIG;
 use serde_json::json;
 
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 use nomadd_tests::load::http::{Connection, encode_request_with_token};
 
 const ROUNDS: usize = 3;
@@ -35,7 +35,7 @@ pub async fn read_throughput() {
             samples.push(rate);
         }
         let load = "64 keep-alive connections, generator on the same cores";
-        print_row(&format!("{name}, 64 connections"), "requests/s", Better::Higher, &samples, goal, load);
+        print_row(&format!("{name}, 64 connections"), "requests/s", GoalDirection::Higher, &samples, goal, load);
     }
 }
 
@@ -80,7 +80,7 @@ pub async fn registration_throughput() {
     print_row(
         "distinct jobs registered durably over HTTP",
         "jobs/s",
-        Better::Higher,
+        GoalDirection::Higher,
         &samples,
         10_000.0,
         "16 keep-alive connections, count 0 each",

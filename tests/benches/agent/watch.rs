@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::footprint::{cpu_nanoseconds, rss_megabytes};
-use super::report::{Better, print_row};
+use super::report::{GoalDirection, print_row};
 use super::throughput::register_jobs;
 use nomadd_tests::load::http::Connection;
 
@@ -49,8 +49,15 @@ pub async fn distinct_job_watchers() {
         baseline = next_baseline;
     }
     let load = "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
-    print_row("write rate with 10,000 blocking queries", "% of without", Better::Higher, &ratios, 95.0, load);
-    print_row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &[kib_per_watcher], 8.0, load);
+    print_row("write rate with 10,000 blocking queries", "% of without", GoalDirection::Higher, &ratios, 95.0, load);
+    print_row(
+        "a blocking query: resident memory of the agent",
+        "KiB",
+        GoalDirection::Lower,
+        &[kib_per_watcher],
+        8.0,
+        load,
+    );
 }
 
 /// 10,000 queries on one list of 100 jobs: time and agent CPU from one write to the last response.
@@ -72,11 +79,11 @@ pub async fn list_watchers() {
         cpu_micros_per_response.push((cpu_nanoseconds(agent.pid()) - cpu_before) as f64 / 1e3 / WATCHERS as f64);
     }
     let load = "10,000 connections wait for /v1/jobs with 100 jobs, one job is registered";
-    print_row("10,000 watchers of one list: change to last response", "ms", Better::Lower, &times, 2000.0, load);
+    print_row("10,000 watchers of one list: change to last response", "ms", GoalDirection::Lower, &times, 2000.0, load);
     print_row(
         "10,000 watchers of one list: CPU of the agent per response",
         "µs",
-        Better::Lower,
+        GoalDirection::Lower,
         &cpu_micros_per_response,
         100.0,
         load,

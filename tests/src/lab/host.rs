@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::agent::binary;
 use crate::ctl::CommandOutput;
 use crate::process;
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// PID 1: mounts the host's file systems, then runs commands from the pipe until it closes.
 const INIT_SCRIPT: &str = r#"set -e
@@ -217,7 +217,7 @@ impl Host {
     pub async fn stop_agent(&self, agent: &str, signal: &str) -> i32 {
         self.signal_agent(agent, signal);
         let pid = self.agents.lock().expect("the lock is not poisoned").remove(agent).expect("the agent ran");
-        until(&format!("{agent} on {} exits", self.name), || async {
+        wait_until(&format!("{agent} on {} exits", self.name), || async {
             let exited = self.sh(&format!("kill -0 {pid} 2>/dev/null && echo runs; true")).is_empty();
             if exited { Ok(()) } else { Err(self.log(agent)) }
         })
@@ -226,7 +226,7 @@ impl Host {
     }
     /// Runs `server join`, retrying on timeouts, and returns its output.
     pub async fn join_with_retry(&self, address: &str) -> String {
-        until("the join succeeds", || async {
+        wait_until("the join succeeds", || async {
             let output = self.ctl(&["server", "join", address]).await;
             if output.code == 0 { Ok(output.stdout) } else { Err(output) }
         })
@@ -234,7 +234,7 @@ impl Host {
     }
     /// Waits until joining the server at an address fails with this message.
     pub async fn until_join_fails(&self, address: &str, message: &str) {
-        until("the join is rejected", || async {
+        wait_until("the join is rejected", || async {
             let output = self.ctl(&["server", "join", address]).await;
             if output.code == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
         })

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::ground_truth::{StartLog, running_allocations};
 use super::{Host, Lab};
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// The name of the only agent on a host.
 const AGENT_NAME: &str = "agent";
@@ -92,7 +92,7 @@ impl LabCluster {
 
     /// Waits until these servers agree on one of them as leader, and returns its index among all servers.
     pub async fn leader_among(&self, servers: &[&Host]) -> usize {
-        until("the servers agree on a leader", || async {
+        wait_until("the servers agree on a leader", || async {
             let mut leaders = Vec::new();
             for server in servers {
                 leaders.push(server.get("/v1/status/leader").await?.as_str().unwrap_or_default().to_owned());
@@ -114,7 +114,7 @@ impl LabCluster {
     /// Waits until every server reports all nodes as ready.
     pub async fn wait_for_ready_nodes(&self) {
         for server in self.running_servers() {
-            until("all nodes are ready", || async {
+            wait_until("all nodes are ready", || async {
                 let nodes = server.get("/v1/nodes").await?;
                 let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
                 if ready == self.clients.len() { Ok(()) } else { Err(format!("{}: {nodes}", server.name())) }
@@ -125,7 +125,7 @@ impl LabCluster {
     /// Waits until there are `count` voters, all alive.
     pub async fn wait_for_voters(&self, count: usize) {
         for server in self.running_servers() {
-            until("the expected number of servers are voters", || async {
+            wait_until("the expected number of servers are voters", || async {
                 let configuration = server.get("/v1/operator/raft/configuration").await?;
                 let voters = configuration["Servers"]
                     .as_array()
@@ -142,7 +142,7 @@ impl LabCluster {
     /// Waits until every server sees every server alive.
     pub async fn wait_for_members(&self) {
         for server in self.running_servers() {
-            until("the servers see each other", || async {
+            wait_until("the servers see each other", || async {
                 let response = server.get("/v1/agent/members").await?;
                 let alive =
                     response["Members"].as_array().into_iter().flatten().filter(|member| member["Status"] == "alive");
@@ -160,7 +160,7 @@ impl LabCluster {
     }
     /// Registers a job, retrying after a leader change; registration is idempotent.
     pub async fn register(&self, job: &Value) {
-        until("the job is registered", || async {
+        wait_until("the job is registered", || async {
             let response: Value = self.servers[0].call(put_request("/v1/jobs", job)).await?;
             if response["EvalID"].as_str().is_some_and(|id| !id.is_empty()) {
                 Ok(())
@@ -178,7 +178,7 @@ impl LabCluster {
     pub async fn wait_for_running(&self, name: &str, count: usize) {
         let lab_id = self.lab.id();
         for server in self.running_servers() {
-            until(&format!("{count} allocations of {name} are running"), || async {
+            wait_until(&format!("{count} allocations of {name} are running"), || async {
                 let stubs = server.get(&format!("/v1/job/{name}/allocations")).await?;
                 let stubs = stubs.as_array().into_iter().flatten();
                 let reported = stubs.filter(|stub| stub["ClientStatus"] == "running" && stub["DesiredStatus"] == "run");

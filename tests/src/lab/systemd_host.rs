@@ -14,7 +14,7 @@ use super::Lab;
 use crate::agent::binary;
 use crate::ctl::CommandOutput;
 use crate::process;
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// Runs outside the host: enters the host's cgroups, boots it, and kills it when the pipe closes.
 const OUTER_SCRIPT: &str = r#"set -e
@@ -65,7 +65,7 @@ impl SystemdHost {
     /// (`/lab/own`).
     pub async fn reboot(self) -> Self {
         let init_pid = self.init_pid;
-        until("the host powers off", || async {
+        wait_until("the host powers off", || async {
             // An exiting process has no command line. Nothing may enter the host now, or its exit would wait for that
             // process.
             let command = std::fs::read(format!("/proc/{init_pid}/cmdline")).unwrap_or_default();
@@ -75,7 +75,7 @@ impl SystemdHost {
         .await;
         let (number, directory, cgroup) = (self.number, self.directory.clone(), self.cgroup.clone());
         drop(self);
-        until("its veth pair is removed", || async {
+        wait_until("its veth pair is removed", || async {
             let output = Command::new("ip").args(["link", "show", &format!("v{number}")]).output().expect("ip runs");
             if output.status.success() { Err(output) } else { Ok(()) }
         })
@@ -106,14 +106,14 @@ impl SystemdHost {
         let unshare_pid: u32 = line.trim().parse().expect("a process id");
         let boot_log = directory.join("own/boot.log");
         let boot_log = || std::fs::read_to_string(&boot_log).unwrap_or_default();
-        let init_pid = until("unshare has forked", || async {
+        let init_pid = wait_until("unshare has forked", || async {
             // Until it executes unshare, it is a shell with children of its own.
             let program = std::fs::read_to_string(format!("/proc/{unshare_pid}/comm")).unwrap_or_default();
             let forked = process::children(unshare_pid).first().copied().filter(|_| program == "unshare\n");
             forked.ok_or_else(boot_log)
         });
         let host = Self { number, directory: directory.clone(), cgroup, outer_shell, init_pid: init_pid.await };
-        until("systemd runs", || async {
+        wait_until("systemd runs", || async {
             // Until then the host shows this machine's root, which may have its own systemd.
             let program = std::fs::read_to_string(format!("/proc/{}/comm", host.init_pid)).unwrap_or_default();
             let state = host.run(&["systemctl", "is-system-running"]).await;
@@ -188,7 +188,7 @@ impl SystemdHost {
     pub async fn kill_agent(&self) {
         let old_pid = self.unit_property("nomadd", "MainPID").await;
         self.sh("systemctl kill -s KILL --kill-whom=main nomadd").await;
-        until("the agent is restarted", || async {
+        wait_until("the agent is restarted", || async {
             let (state, pid) =
                 (self.unit_property("nomadd", "ActiveState").await, self.unit_property("nomadd", "MainPID").await);
             if state == "active" && pid != old_pid && pid != "0" { Ok(()) } else { Err((state, pid)) }

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::LabCluster;
 use super::ground_truth::StartLog;
 use super::lab_cluster::{job, json_string, put_request};
-use crate::wait::until;
+use crate::wait::wait_until;
 
 /// The timeout of one write; longer than an election.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -108,7 +108,7 @@ impl Writer {
     /// Waits for another acknowledgement, which shows that the cluster accepts writes.
     pub async fn until_acknowledged(&self) {
         let (initial_count, initial_failures) = (self.acknowledged_count(), self.failures().len());
-        until("a write is acknowledged", || async {
+        wait_until("a write is acknowledged", || async {
             if self.acknowledged_count() > initial_count + 3 {
                 Ok(())
             } else {
@@ -124,7 +124,7 @@ impl Writer {
         let (namespaces, jobs, newest, unacknowledged) =
             self.with_log(|log| (log.namespaces.clone(), log.jobs.clone(), log.newest, log.unacknowledged.clone()));
         for server in cluster.running_servers() {
-            let response = until("the namespaces are listed", || server.get("/v1/namespaces")).await;
+            let response = wait_until("the namespaces are listed", || server.get("/v1/namespaces")).await;
             let present: BTreeSet<String> =
                 response.as_array().into_iter().flatten().map(|namespace| json_string(&namespace["Name"])).collect();
             let lost: Vec<&String> = namespaces.difference(&present).collect();
@@ -134,7 +134,7 @@ impl Writer {
                 value.and_then(|namespace| namespace["Description"].as_str()?.parse::<u64>().ok()).unwrap_or_default();
             let is_late_write = unacknowledged.contains(&value);
             assert!(value >= newest || is_late_write, "{} shows {value}, and {newest} was acknowledged", server.name());
-            until("all batch jobs are done", || async {
+            wait_until("all batch jobs are done", || async {
                 let response = server.get("/v1/jobs?prefix=once-").await?;
                 let done = response.as_array().into_iter().flatten().filter(|job| job["Status"] == "dead");
                 let done: BTreeSet<String> = done.map(|job| json_string(&job["ID"])).collect();

@@ -58,7 +58,7 @@ impl SimulatedNode {
         Arc::new(Self {
             number,
             id: NodeId(id),
-            secret: NodeSecret(runtime.seeds.id()),
+            secret: NodeSecret(runtime.random.id()),
             servers,
             counts,
             runtime,
@@ -74,7 +74,7 @@ impl SimulatedNode {
 
     async fn back_off(&self) {
         Counts::add(&self.counts.failures, 1);
-        tokio::time::sleep(RETRY_DELAY + self.runtime.seeds.jitter(RETRY_DELAY)).await;
+        tokio::time::sleep(RETRY_DELAY + self.runtime.random.jitter(RETRY_DELAY)).await;
     }
 
     /// The node's registration, with capacity for a few hundred small allocations.
@@ -147,7 +147,7 @@ impl SimulatedNode {
             });
             loop {
                 let interval = (ttl / 2).max(RETRY_DELAY);
-                tokio::time::sleep(interval + self.runtime.seeds.jitter(interval / 8)).await;
+                tokio::time::sleep(interval + self.runtime.random.jitter(interval / 8)).await;
                 let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Ready };
                 match call::<_, NodeHeartbeatResponse>(&*self.servers, Method::NodeHeartbeat, &request).await {
                     Ok(response) if response.node_unknown => break,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{AllocationId, ClientStatus, DesiredStatus, Text};
+use nomadd_model::{AllocationId, ClientStatus, DesiredStatus, SharedStr};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -43,7 +43,7 @@ pub struct AllocationSummary {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Resources {
-    pub tasks: BTreeMap<Text, IgnoredAny>,
+    pub tasks: BTreeMap<SharedStr, IgnoredAny>,
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::units::{boot, job, register, until_status};
@@ -121,7 +121,7 @@ async fn adopted_task_operations(lab: Lab) {
     host.kill_agent().await;
 
     for ((driver, _, _, signal, expected_output), id) in tasks.iter().zip(&ids) {
-        until(&format!("{driver} reports statistics"), || async {
+        wait_until(&format!("{driver} reports statistics"), || async {
             let stats = host.get(&format!("/v1/client/allocation/{id}/stats")).await?;
             let used = stats["ResourceUsage"]["MemoryStats"]["Usage"].as_u64();
             if used.is_some_and(|bytes| bytes > 0) { Ok(()) } else { Err(stats.to_string()) }
@@ -132,7 +132,7 @@ async fn adopted_task_operations(lab: Lab) {
             host.run(&["timeout", "300", "python3", "-c", TTY_EXEC_SCRIPT, id]).await.expect_code(8);
         }
         host.run(&["nomadctl", "alloc", "signal", "-s", signal, id]).await.expect_ok();
-        until(&format!("the signal has reached {driver}"), || async {
+        wait_until(&format!("the signal has reached {driver}"), || async {
             let logs = host.run(&["nomadctl", "alloc", "logs", id]).await;
             if logs.code == 0 && logs.stdout.contains(expected_output) { Ok(()) } else { Err(logs) }
         })
@@ -141,7 +141,7 @@ async fn adopted_task_operations(lab: Lab) {
     assert_eq!(host.task_units().await, units, "no task was restarted");
     for ((driver, ..), id) in tasks.iter().zip(&ids) {
         host.run(&["nomadctl", "alloc", "restart", id]).await.expect_ok();
-        until(&format!("{driver} runs again"), || async {
+        wait_until(&format!("{driver} runs again"), || async {
             let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
             let state = &allocation["TaskStates"]["t"];
             if state["Restarts"] == 1 && state["State"] == "running" { Ok(()) } else { Err(state.to_string()) }
@@ -153,7 +153,7 @@ async fn adopted_task_operations(lab: Lab) {
     for ((driver, ..), id) in tasks.iter().zip(&ids).take(3) {
         let trigger_oom =
             ["nomadctl", "alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "touch $NOMAD_TASK_DIR/eat"];
-        until(&format!("the OOM of {driver} is triggered"), || async {
+        wait_until(&format!("the OOM of {driver} is triggered"), || async {
             let output = host.run(&trigger_oom).await;
             // The command may be killed along with the task that it triggered.
             if matches!(output.code, 0 | 137) { Ok(()) } else { Err(output) }

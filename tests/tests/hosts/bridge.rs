@@ -3,7 +3,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, SystemdHost, running_allocations, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 const AGENT_CONFIG: &str = "data_dir = \"/tmp/data\"\nserver {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
@@ -41,7 +41,7 @@ async fn boot(lab: &Lab, client_config: &str) -> Host {
 async fn start_agent(host: &Host, client_config: &str) {
     host.write_file("agent.hcl", &format!("{AGENT_CONFIG}client {{\n  enabled = true\n{client_config}}}\n"));
     host.start_agent("agent", "-config=/tmp/agent.hcl");
-    until("the node is ready and has fingerprinted the CNI plugins", || async {
+    wait_until("the node is ready and has fingerprinted the CNI plugins", || async {
         let nodes = host.get("/v1/nodes").await?;
         let id = nodes[0]["ID"].as_str().ok_or("no node")?.to_owned();
         let node = host.get(&format!("/v1/node/{id}")).await?;
@@ -63,7 +63,7 @@ async fn until_allocation(
     description: &str,
     condition: impl Fn(&Value) -> bool,
 ) -> Value {
-    until(&format!("{job}.{group} {description}"), || async {
+    wait_until(&format!("{job}.{group} {description}"), || async {
         let stubs = host.get(&format!("/v1/job/{job}/allocations")).await?;
         let mut stubs: Vec<Value> = stubs.as_array().cloned().unwrap_or_default();
         stubs.retain(|stub| stub["TaskGroup"] == group);
@@ -82,7 +82,7 @@ fn is_running(allocation: &Value) -> bool {
 /// Waits until a connection from outside the host to its port receives the greeting.
 async fn until_receives(host: &Host, port: u16, greeting: &str) {
     let url = format!("http://{}:{port}/", host.address());
-    until(&format!("{url} returns {greeting}"), || async {
+    wait_until(&format!("{url} returns {greeting}"), || async {
         let output =
             tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output().await;
         let received = String::from_utf8_lossy(&output.unwrap().stdout).into_owned();
@@ -105,7 +105,7 @@ fn leftovers(host: &Host) -> String {
 }
 
 async fn until_clean(host: &Host) {
-    until("the networks are cleaned up", || async {
+    wait_until("the networks are cleaned up", || async {
         let remaining = leftovers(host);
         if remaining.is_empty() { Ok(()) } else { Err(format!("{remaining}\n{}", host.log("agent"))) }
     })
@@ -160,7 +160,7 @@ async fn bridge_isolation(lab: Lab) {
     // Each group has port 80 on its own loopback interface.
     for (allocation, greeting) in [(&first, "first"), (&third, "third")] {
         let curl = ["alloc", "exec", &id(allocation), "/usr/bin/curl", "-sS", "--http0.9", "http://127.0.0.1:80/"];
-        until("the task responds on its own loopback", || async {
+        wait_until("the task responds on its own loopback", || async {
             let output = host.ctl(&curl).await;
             if output.stdout == greeting { Ok(()) } else { Err(output) }
         })
@@ -185,7 +185,7 @@ async fn bridge_isolation(lab: Lab) {
     assert!(modes.contains(&json!("bridge")), "{modes:?}");
 
     stop_job(&host, "web").await;
-    until("the job's processes have exited", || async {
+    wait_until("the job's processes have exited", || async {
         let processes = running_allocations(&lab.id(), "web");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
@@ -204,12 +204,12 @@ async fn systemd_unit_network(lab: Lab) {
     let network = json!({ "Mode": "bridge", "ReservedPorts": [{ "Label": "http", "Value": 8080, "To": 80 }] });
     let mut group = group(&lab, "g", &network, &greeter_config("", "${NOMAD_PORT_http}", "unit"));
     group["Count"] = json!(1);
-    until("the job is registered", || async {
+    wait_until("the job is registered", || async {
         host.call::<Value>(Request::put("/v1/jobs").json(&job("web", &[group.clone()])).unwrap()).await
     })
     .await;
     let url = format!("http://{}:8080/", host.address());
-    until("the task responds", || async {
+    wait_until("the task responds", || async {
         let output = tokio::process::Command::new("curl").args(["-sS", "--http0.9", "--max-time", "5", &url]).output();
         let received = String::from_utf8_lossy(&output.await.unwrap().stdout).into_owned();
         if received == "unit" { Ok(()) } else { Err((received, host.agent_log().await)) }
@@ -221,7 +221,7 @@ async fn systemd_unit_network(lab: Lab) {
     assert!(addresses.contains("172.26."), "{addresses}");
     host.kill_agent().await;
     let _stopped: Value = host.call(Request::delete("/v1/job/web")).await.unwrap();
-    until("the networks are cleaned up", || async {
+    wait_until("the networks are cleaned up", || async {
         let list_leftovers = "ip -o link show type veth | grep -v ' eth0'; iptables -t nat -S | grep -- --to-destination; \
             ls /lab/own/data/client/networks; true";
         let remaining = host.sh(list_leftovers).await;
@@ -273,7 +273,7 @@ async fn hostname_and_dns(lab: Lab) {
 
 /// Waits until a connection from the host to one of its own addresses receives the greeting.
 async fn until_receives_locally(host: &Host, address: &str, greeting: &str) {
-    until(&format!("{address} returns {greeting}"), || async {
+    wait_until(&format!("{address} returns {greeting}"), || async {
         let output = host.run(&["curl", "-sS", "--http0.9", "--max-time", "5", &format!("http://{address}/")]).await;
         if output.stdout == greeting { Ok(()) } else { Err(output) }
     })
@@ -352,7 +352,7 @@ async fn port_conflict(lab: Lab) {
         u=[s.socket(type=s.SOCK_DGRAM) for _ in (0,1)]; u[0].bind((\"\", 9091)); u[1].bind((\"\", 9092)); time.sleep(100000)";
     host.write_file("holder.py", holder_script);
     let pid = host.sh("setsid python3 /tmp/holder.py </dev/null >/dev/null 2>&1 & echo $!");
-    until("the ports are held", || async {
+    wait_until("the ports are held", || async {
         let listeners = host.sh("ss -lunH 'sport = 9092'");
         if listeners.is_empty() { Err("not yet") } else { Ok(()) }
     })

@@ -57,7 +57,7 @@ async fn clock_jumps(lab: Lab) {
 
 /// Waits until the timestamp in an agent's metrics shows the offset.
 async fn until_offset_visible(host: &Host, seconds: i64) {
-    nomadd_tests::until("the agent's clock shows the offset", || async {
+    nomadd_tests::wait_until("the agent's clock shows the offset", || async {
         let metrics = host.get("/v1/metrics").await?;
         let reported = metrics["Timestamp"].as_str().unwrap_or_default().split('.').next().unwrap_or_default();
         let offset = host.sh(&format!("echo $(($(date -u -d '{reported}' +%s) - $(date +%s)))"));

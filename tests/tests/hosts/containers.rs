@@ -4,7 +4,7 @@
 use nomadd_api::Request;
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 const AGENT_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  cpu_total_compute = 2000\n}\n";
@@ -26,8 +26,10 @@ fn job(id: &str, config: &Value) -> Value {
 }
 
 async fn register(host: &SystemdHost, job: &Value) {
-    until("the job is registered", || async { host.call::<Value>(Request::put("/v1/jobs").json(job).unwrap()).await })
-        .await;
+    wait_until("the job is registered", || async {
+        host.call::<Value>(Request::put("/v1/jobs").json(job).unwrap()).await
+    })
+    .await;
 }
 
 #[test]
@@ -45,7 +47,7 @@ async fn container_unit(lab: Lab) {
         "image": image, "command": "/bin/sh", "args": ["-c", script], "tty": true, "cpu_hard_limit": true,
     });
     register(&host, &job("web", &config)).await;
-    until("the container has a terminal", || async {
+    wait_until("the container has a terminal", || async {
         let output = host.sh(PRINT_LOGS).await;
         if output.trim() == "/dev/console" { Ok(()) } else { Err((output, host.get("/v1/allocations").await)) }
     })
@@ -65,14 +67,14 @@ async fn container_unit(lab: Lab) {
     host.kill_agent().await;
     assert_eq!(host.task_units().await, [&*unit]);
     host.sh(&format!("systemctl stop {unit}")).await;
-    until("the container's exit is reported", || async {
+    wait_until("the container's exit is reported", || async {
         let allocations = host.get("/v1/job/web/allocations").await?;
         let events = allocations[0]["TaskStates"]["t"]["Events"].to_string();
         if events.contains("Exit Code: 3") { Ok(()) } else { Err(events) }
     })
     .await;
     assert!(host.sh(PRINT_LOGS).await.contains("told by the image"));
-    until("the container is cleaned up", || async {
+    wait_until("the container is cleaned up", || async {
         let remaining = host.sh("ls /lab/own/data/images/roots; grep /images/roots/ /proc/mounts; true").await;
         if remaining.is_empty() && host.task_units().await.is_empty() { Ok(()) } else { Err(remaining) }
     })
@@ -95,7 +97,7 @@ async fn plugin_settings(lab: Lab) {
     let config = json!({ "image": image, "command": "/bin/sh", "args": ["-c", script], "privileged": true,
         "network_mode": "host" });
     register(&host, &job("free", &config)).await;
-    until("the privileged container has mounted a tmpfs", || async {
+    wait_until("the privileged container has mounted a tmpfs", || async {
         let output = host.sh(PRINT_LOGS).await;
         if output == "123\nmounted\n" { Ok(()) } else { Err((output, host.get("/v1/allocations").await)) }
     })
@@ -107,7 +109,7 @@ async fn plugin_settings(lab: Lab) {
 
     let config = json!({ "image": image, "command": "/bin/true", "pid_mode": "host" });
     register(&host, &job("looks", &config)).await;
-    until("the host PID mode is rejected", || async {
+    wait_until("the host PID mode is rejected", || async {
         let allocations = host.get("/v1/job/looks/allocations").await?;
         if allocations.to_string().contains("which the agent's allowed_modes does not allow") {
             Ok(())

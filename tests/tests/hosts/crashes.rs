@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nomadd_tests::lab::{Lab, LabCluster, Writer, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 
 use super::network::assert_stable_for;
 
@@ -26,7 +26,7 @@ pub async fn assert_settled(cluster: &LabCluster, writer: &Writer, phase: &str, 
     cluster.wait_for_voters(3).await;
     cluster.wait_for_members().await;
     cluster.wait_for_running("web", TASKS).await;
-    until("the tasks have recorded their start", || async {
+    wait_until("the tasks have recorded their start", || async {
         let recorded = cluster.start_log().count_for("web");
         if recorded >= expected_starts { Ok(()) } else { Err(recorded) }
     })
@@ -84,7 +84,7 @@ async fn agent_crashes(lab: Lab) {
     for host in cluster.hosts() {
         LabCluster::stop_agent(host).await;
         LabCluster::start_agent(host);
-        until("the agent responds again", || host.get("/v1/agent/self")).await;
+        wait_until("the agent responds again", || host.get("/v1/agent/self")).await;
         cluster.leader().await;
         cluster.wait_for_ready_nodes().await;
     }
@@ -111,13 +111,13 @@ async fn full_disk(lab: Lab) {
         let full_server = &cluster.servers[if role == "leader" { leader } else { (leader + 1) % 3 }];
         full_server.fill_disk("/tmp/data");
         // It still serves reads.
-        until("the server with the full disk serves a read", || full_server.get("/v1/namespaces?stale")).await;
+        wait_until("the server with the full disk serves a read", || full_server.get("/v1/namespaces?stale")).await;
         if role == "follower" {
             writer.until_acknowledged().await;
         } else {
             let failures_before = writer.failures().len();
             let acknowledged_before = writer.acknowledged_count();
-            until("writes are rejected with a reason, or another server is leader", || async {
+            wait_until("writes are rejected with a reason, or another server is leader", || async {
                 let new_failures = writer.failures().split_off(failures_before);
                 let reported = new_failures.iter().any(|failure| failure.contains("disk") || failure.contains("space"));
                 if reported
@@ -129,7 +129,7 @@ async fn full_disk(lab: Lab) {
                 }
             })
             .await;
-            until("the server with the full disk serves a read", || full_server.get("/v1/namespaces?stale")).await;
+            wait_until("the server with the full disk serves a read", || full_server.get("/v1/namespaces?stale")).await;
         }
         assert_eq!(full_server.sh("pgrep -c -x nomadd").trim(), "1", "the agent exited: {}", full_server.log("agent"));
         full_server.remove_filler("/tmp/data");

@@ -1,7 +1,7 @@
 //! `nomadctl doctor` on a lab host: without an agent, with one, with its port in use, with a world-readable secret.
 
 use nomadd_tests::lab::{Lab, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::Value;
 
 const AGENT_CONFIG: &str = "data_dir = \"/tmp/data\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
@@ -34,7 +34,7 @@ async fn doctor(lab: Lab) {
     assert!(!output.contains('\u{1b}'), "colours in a pipe: {output}");
 
     let pid = host.sh("setsid python3 -m http.server 4646 </dev/null >/dev/null 2>&1 & echo $!");
-    until("the port is held", || async {
+    wait_until("the port is held", || async {
         let listeners = host.sh("ss -ltnH 'sport = 4646'");
         if listeners.is_empty() { Err("not yet") } else { Ok(()) }
     })
@@ -48,14 +48,14 @@ async fn doctor(lab: Lab) {
         response["Findings"].as_array().unwrap().iter().filter(|finding| finding["Verdict"] == "problem").collect();
     assert_eq!((problems.len(), &response["ExitCode"]), (1, &Value::from(1)), "{problems:?}");
     host.sh(&format!("kill {}", pid.trim()));
-    until("the port is free", || async {
+    wait_until("the port is free", || async {
         let listeners = host.sh("ss -ltnH 'sport = 4646'");
         if listeners.is_empty() { Ok(()) } else { Err(listeners) }
     })
     .await;
 
     host.start_agent("agent", "-config=/tmp/agent.hcl");
-    until("the agent responds", || host.get("/v1/agent/health")).await;
+    wait_until("the agent responds", || host.get("/v1/agent/health")).await;
     let output = host.ctl(&DOCTOR_ARGS).await.expect_code(0).stdout;
     for port in ["http 0.0.0.0:4646: the agent, process ", "rpc 0.0.0.0:4647: the agent, process "] {
         assert!(output.contains(port), "no {port:?} in:\n{output}");

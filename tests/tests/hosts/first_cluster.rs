@@ -3,7 +3,7 @@
 
 use nomadd_tests::ctl::{parse_table, parse_value};
 use nomadd_tests::lab::{Host, Lab, running_allocations, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 
 /// server.hcl; only the name differs between the hosts.
 const SERVER_CONFIG: &str = r#"data_dir = "/tmp/server"
@@ -91,7 +91,7 @@ async fn first_cluster(lab: Lab) {
         assert_eq!(server.join_with_retry("10.77.0.1").await.trim(), "Joined 1 servers successfully");
     }
     for server in &servers {
-        until("one of three servers is leader", || async {
+        wait_until("one of three servers is leader", || async {
             let output = server.ctl(&["server", "members"]).await;
             let members = output.rows("Name");
             let leaders = members.iter().filter(|row| row["Leader"] == "true").count();
@@ -119,7 +119,7 @@ async fn first_cluster(lab: Lab) {
     let until_ready = |count: usize| {
         let server = &servers[1];
         async move {
-            until("the nodes are ready", || async {
+            wait_until("the nodes are ready", || async {
                 let output = server.ctl(&["node", "status"]).await;
                 let nodes = output.rows("ID");
                 let ready_count = nodes.iter().filter(|row| row["Status"] == "ready").count();
@@ -137,7 +137,7 @@ async fn first_cluster(lab: Lab) {
     let until_placed = |count: usize, hosts: usize| {
         let (server, lab_id) = (&servers[2], lab_id.clone());
         async move {
-            until("the example runs", || async {
+            wait_until("the example runs", || async {
                 let output = server.ctl(&["job", "status", "-verbose", "example"]).await;
                 if output.code != 0 {
                     return Err(format!("{output:?}"));
@@ -163,7 +163,7 @@ async fn first_cluster(lab: Lab) {
     // A client is killed with everything on it, as if by a power cut: its tasks are placed on the other.
     let [first, _second] = clients;
     drop(first);
-    until("the lost client is down", || async {
+    wait_until("the lost client is down", || async {
         let output = servers[0].ctl(&["node", "status"]).await;
         let nodes = output.rows("ID");
         let is_down = nodes.iter().any(|row| row["Name"] == "client1" && row["Status"] == "down");
@@ -188,7 +188,7 @@ async fn first_cluster(lab: Lab) {
     assert_eq!(parse_value(&status, "Client Status"), "running");
 
     // The leader is killed; running tasks are unaffected.
-    let leader_name = until("a leader is elected", || async {
+    let leader_name = wait_until("a leader is elected", || async {
         let output = servers[0].ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         members.iter().find(|row| row["Leader"] == "true").map(|row| row["Name"].clone()).ok_or(output)
@@ -197,7 +197,7 @@ async fn first_cluster(lab: Lab) {
     let leader = servers.iter().find(|server| leader_name.starts_with(server.name())).unwrap();
     leader.kill_agent("agent");
     let survivor = servers.iter().find(|server| server.name() != leader.name()).unwrap();
-    until("a new leader is elected", || async {
+    wait_until("a new leader is elected", || async {
         let found = survivor.get("/v1/status/leader").await?;
         if found.as_str().is_some_and(|found| !found.is_empty() && !found.starts_with(&leader.address())) {
             Ok(())
@@ -226,13 +226,13 @@ async fn first_cluster(lab: Lab) {
     leaving.start_agent("agent", "-config=server.hcl");
     until_api_up(leaving, &[]).await;
     // A server can announce its leave only after it has rejoined the others.
-    until("the server sees the others as alive again", || async {
+    wait_until("the server sees the others as alive again", || async {
         let output = leaving.ctl(&["server", "members"]).await;
         if output.stdout.matches(" alive ").count() == 3 { Ok(()) } else { Err(output) }
     })
     .await;
     assert_eq!(leaving.stop_agent("agent", "INT").await, 0);
-    until("the server is listed as having left", || async {
+    wait_until("the server is listed as having left", || async {
         let output = leader.ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         let has_left = members.iter().any(|row| row["Name"].starts_with(leaving.name()) && row["Status"] == "left");
@@ -242,7 +242,7 @@ async fn first_cluster(lab: Lab) {
     leaving.start_agent("agent", "-config=server.hcl");
     until_api_up(leaving, &[]).await;
     leaving.join_with_retry(&leader.address()).await;
-    until("there are three voters again", || async {
+    wait_until("there are three voters again", || async {
         let output = leaving.ctl(&["operator", "raft", "list-peers"]).await;
         let peers = output.rows("Node");
         let voters = peers.iter().filter(|row| row["Voter"] == "true").count();
@@ -250,7 +250,7 @@ async fn first_cluster(lab: Lab) {
     })
     .await;
     servers[1].ctl(&["job", "stop", "example"]).await.expect_ok();
-    until("the job's processes have exited", || async {
+    wait_until("the job's processes have exited", || async {
         let processes = running_allocations(&lab_id, "example");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
@@ -259,7 +259,7 @@ async fn first_cluster(lab: Lab) {
 
 /// Waits until an agent's API responds on its host.
 async fn until_api_up(host: &Host, flags: &[&str]) {
-    until("the API responds", || async {
+    wait_until("the API responds", || async {
         let mut command = vec!["agent-info"];
         command.extend(flags);
         let output = host.ctl(&command).await;

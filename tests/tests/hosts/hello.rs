@@ -4,7 +4,7 @@
 use nomadd_tests::ctl::parse_table;
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, with_lab};
-use nomadd_tests::{scenarios, until};
+use nomadd_tests::{scenarios, wait_until};
 
 /// Installs a fake http-echo that accepts the real one's arguments.
 const HTTP_ECHO_SCRIPT: &str = r#"mkdir www; cat > http-echo <<'END'
@@ -37,7 +37,7 @@ async fn hello(lab: Lab) {
         host.write_file(&format!("{agent}.hcl"), &text);
         host.start_agent(agent, &format!("-config={agent}.hcl"));
     }
-    until("both clients are ready", || async {
+    wait_until("both clients are ready", || async {
         let status_output = host.ctl(&["node", "status"]).await;
         let nodes = status_output.rows("ID");
         let ready = nodes.iter().filter(|row| row["Status"] == "ready").count();
@@ -56,20 +56,20 @@ async fn hello(lab: Lab) {
     let status_output = host.ctl(&["job", "status", "hello"]).await.expect_ok();
     let rows = parse_table(status_output.split("Allocations\n").last().unwrap(), "ID");
     let id = &rows.iter().find(|row| row["Status"] == "running").unwrap()["ID"];
-    let body = until("the service responds", || async {
+    let body = wait_until("the service responds", || async {
         let response = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
         if response.code == 0 { Ok(response.stdout) } else { Err(response.stderr) }
     })
     .await;
     assert_eq!(body, "hello\n");
-    until("addresses, usage and events are shown", || async {
+    wait_until("addresses, usage and events are shown", || async {
         let status = host.ctl(&["alloc", "status", id]).await.expect_ok();
         let expected = ["Task Resources", "10.77.0.1:5678", "Recent Events", "Downloading image", "Started"];
         let has_usage = status.lines().any(|line| line.contains("iB/128 MiB") && !line.contains(" 0 B/128 MiB"));
         if expected.iter().all(|fragment| status.contains(fragment)) && has_usage { Ok(()) } else { Err(status) }
     })
     .await;
-    until("the request is logged", || async {
+    wait_until("the request is logged", || async {
         let logs = host.ctl(&["alloc", "logs", "-stderr", id]).await.expect_ok();
         let is_logged = logs.starts_with("[INFO] server is listening on :5678\n") && logs.contains("url:/");
         if is_logged { Ok(()) } else { Err(logs) }
@@ -77,7 +77,7 @@ async fn hello(lab: Lab) {
     .await;
 
     host.ctl(&["stop", "hello"]).await.expect_ok();
-    until("the port is closed", || async {
+    wait_until("the port is closed", || async {
         let response = host.run(&["curl", "-sS", "http://10.77.0.1:5678/"]).await;
         if response.code == 0 { Err(response.stdout) } else { Ok(()) }
     })
@@ -85,7 +85,7 @@ async fn hello(lab: Lab) {
     let status_output = host.ctl(&["job", "status", "hello"]).await.expect_ok();
     assert!(status_output.contains("dead (stopped)"), "{status_output}");
     for client in ["client1", "client2"] {
-        until("the container root file systems are removed", || async {
+        wait_until("the container root file systems are removed", || async {
             let remaining =
                 host.sh(&format!("ls /tmp/{client}/images/roots; grep /tmp/{client}/images /proc/mounts; true"));
             if remaining.is_empty() { Ok(()) } else { Err(remaining) }

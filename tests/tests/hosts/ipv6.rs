@@ -1,7 +1,7 @@
 //! A cluster whose hosts reach each other only over IPv6: gossip, Raft, nodes, allocation logs and job ports.
 
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, LabCluster, server_config, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 /// The host's IPv6 address.
@@ -21,7 +21,7 @@ fn add_ipv6_host(lab: &Lab, name: &str) -> (Host, String) {
 
 /// Waits until all running servers agree on a leader, and returns its index.
 async fn leader(cluster: &LabCluster) -> usize {
-    until("the servers agree on a leader", || async {
+    wait_until("the servers agree on a leader", || async {
         let mut leaders = Vec::new();
         for server in cluster.running_servers() {
             leaders.push(server.get("/v1/status/leader").await?);
@@ -78,12 +78,12 @@ async fn ipv6_failover(lab: Lab) {
 
     LabCluster::kill_agent(&cluster.servers[leader(&cluster).await]);
     let server = &cluster.servers[leader(&cluster).await];
-    let stubs = until("the new leader responds", || server.get("/v1/job/web/allocations")).await;
+    let stubs = wait_until("the new leader responds", || server.get("/v1/job/web/allocations")).await;
     for (client, other) in
         [(0, 1), (1, 0)].map(|(client_index, other)| (&cluster.clients[client_index], &cluster.clients[other]))
     {
         let stub = stubs.as_array().unwrap().iter().find(|stub| stub["NodeName"] == client.name()).unwrap();
-        until("the log, read through the other client, shows the task's address", || async {
+        wait_until("the log, read through the other client, shows the task's address", || async {
             let logs = other.ctl(&["alloc", "logs", stub["ID"].as_str().unwrap()]).await;
             if logs.stdout == format!("[{}]:8080\n", ipv6_address(client)) { Ok(()) } else { Err(logs) }
         })
@@ -91,7 +91,7 @@ async fn ipv6_failover(lab: Lab) {
     }
 
     cluster.lab.set_link(&cluster.clients[0], false);
-    until("only the disconnected node is down", || async {
+    wait_until("only the disconnected node is down", || async {
         let nodes = server.get("/v1/nodes").await?;
         let has_status = |name: &str, status: &str| {
             nodes.as_array().unwrap().iter().any(|node: &Value| node["Name"] == name && node["Status"] == status)

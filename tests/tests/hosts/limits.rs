@@ -2,7 +2,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::units::{AGENT_CONFIG, boot, job, last_event, register, until_status, until_unit};
@@ -50,7 +50,7 @@ async fn unit_limits(lab: Lab) {
     assert!(write_limit.contains("5000000"), "{write_limit}");
     let read_limit = read_cgroup_file("blkio.throttle.read_iops_device", "io.max").await;
     assert!(read_limit.contains("900"), "{read_limit}");
-    until("the task prints its nice value and ulimits", || async {
+    wait_until("the task prints its nice value and ulimits", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output.trim() == "7 100 200" { Ok(()) } else { Err(output) }
     })
@@ -79,7 +79,7 @@ async fn reserved_cores(lab: Lab) {
     let allocation = until_status(&host, "alone", "running").await;
     let full_allocation = host.get(&format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap())).await.unwrap();
     let core = full_allocation["AllocatedResources"]["Tasks"]["t"]["Cpu"]["ReservedCores"][0].as_u64().unwrap();
-    until("the task prints its allowed CPUs", || async {
+    wait_until("the task prints its allowed CPUs", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output == format!("Cpus_allowed_list:\t{core}\n") { Ok(()) } else { Err(output) }
     })
@@ -101,7 +101,7 @@ async fn slice_weight(lab: Lab) {
     host.sh(&format!("systemctl set-property --runtime {slice} CPUWeight=100")).await;
     let restart = Request::put(format!("/v1/client/allocation/{id}/restart")).json(&json!({ "TaskName": "one" }));
     let _: Value = host.call(restart.unwrap()).await.unwrap();
-    until("the slice has the combined weight of both tasks", || async {
+    wait_until("the slice has the combined weight of both tasks", || async {
         let weight = host.unit_property(&slice, "CPUWeight").await;
         if weight == "9" { Ok(()) } else { Err(weight) }
     })
@@ -113,7 +113,7 @@ async fn run_two_tasks(host: &SystemdHost) -> (Value, String) {
     register(host, &job("pair", "service", &[("one", "exec sleep 1000"), ("other", "exec sleep 1000")])).await;
     let allocation = until_status(host, "pair", "running").await;
     let path = format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap());
-    until("both tasks run", || async {
+    wait_until("both tasks run", || async {
         let found = host.get(&path).await?;
         let states = &found["TaskStates"];
         let both_running = ["one", "other"].iter().all(|task| states[task]["State"] == "running");
@@ -138,7 +138,7 @@ async fn slice_weight_after_cleanup(lab: Lab) {
         .await;
     let [one, other] = [until_unit(&host, &allocation, "one").await, until_unit(&host, &allocation, "other").await];
     host.sh(&format!("systemctl stop nomadd && systemctl kill -s KILL --kill-whom=main {one}")).await;
-    until("one task's unit is gone", || async {
+    wait_until("one task's unit is gone", || async {
         let units = host.task_units().await;
         if units == [other.clone()] { Ok(()) } else { Err(units) }
     })
@@ -149,7 +149,7 @@ async fn slice_weight_after_cleanup(lab: Lab) {
     host.run(&["ls", &drop_in_dir]).await.expect_ok();
 
     let _: Value = host.call(Request::delete("/v1/job/pair")).await.unwrap();
-    until("the drop-in is removed with the allocation", || async {
+    wait_until("the drop-in is removed with the allocation", || async {
         let _: Value = host.call(Request::put("/v1/client/gc")).await?;
         let listing = host.run(&["ls", &drop_in_dir]).await;
         if listing.code == 0 { Err(listing.stdout) } else { Ok(()) }

@@ -3,7 +3,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::units::{AGENT_CONFIG, boot, job, register, until_status};
@@ -22,7 +22,7 @@ async fn logs_by_time(lab: Lab) {
     let client = AGENT_CONFIG.replace("server {\n  enabled = true\n}\n", "");
     let servers = format!("client {{\n  servers = [\"{}:4647\"]", first.address());
     second.start_agent(&client.replace("client {", &servers)).await;
-    until("both nodes are ready", || async {
+    wait_until("both nodes are ready", || async {
         let nodes = first.get("/v1/nodes").await?;
         let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
         if ready == 2 { Ok(()) } else { Err(format!("{nodes}; {}", second.agent_log().await)) }
@@ -47,7 +47,7 @@ async fn logs_by_time(lab: Lab) {
     other_namespace_job["Job"]["Namespace"] = json!("other");
     register(&first, &other_namespace_job).await;
     let until_lines = async |arguments: &[&str], count: usize| {
-        until("the lines are in the journal of the other host", || async {
+        wait_until("the lines are in the journal of the other host", || async {
             let command = job_logs(arguments).await;
             if command.stdout.lines().count() == count { Ok(command.stdout) } else { Err(command) }
         })
@@ -87,13 +87,13 @@ async fn logs_by_time(lab: Lab) {
     until_status(&first, "goes-on", "running").await;
     let followed_output = || std::fs::read_to_string(first.path("followed.out")).unwrap_or_default();
     let drive_task = async {
-        until("journalctl follows the log", || async {
+        wait_until("journalctl follows the log", || async {
             let reader = second.run(&["pgrep", "-f", "journalctl.*--follow"]).await;
             if reader.code == 0 { Ok(()) } else { Err(reader) }
         })
         .await;
         std::fs::write(second.path("followed"), "").unwrap();
-        until("both lines are followed", || async {
+        wait_until("both lines are followed", || async {
             if followed_output().lines().count() == 2 { Ok(()) } else { Err(followed_output()) }
         })
         .await;
@@ -123,7 +123,7 @@ async fn full_disk(lab: Lab) {
     let host = SystemdHost::boot(&lab, "host").await;
     host.sh("mkdir /lab/full && mount -t tmpfs -o size=24m tmpfs /lab/full").await;
     host.start_agent(&AGENT_CONFIG.replace("client {", "client {\n  alloc_dir = \"/lab/full\"")).await;
-    until("the node is ready", || async {
+    wait_until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(host.agent_log().await) }
     })
@@ -141,7 +141,7 @@ async fn full_disk(lab: Lab) {
     register(&host, &body).await;
     let allocation = until_status(&host, "floods", "running").await;
     let id = allocation["ID"].as_str().unwrap();
-    until("an event reports the lost output while the task runs", || async {
+    wait_until("an event reports the lost output while the task runs", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
         let reported = found.contains("of output could not be written to the log files so far: the disk is full");
         if reported { Ok(()) } else { Err(found) }
@@ -152,7 +152,7 @@ async fn full_disk(lab: Lab) {
     assert!(!remaining.contains("t.stdout.0\n"), "the oldest file is removed first: {remaining}");
     let data_dir = format!("/lab/full/{id}/alloc/data");
     host.sh(&format!("touch {data_dir}/enough")).await;
-    until("logging resumes with a marker for the lost output", || async {
+    wait_until("logging resumes with a marker for the lost output", || async {
         let log_tail =
             host.sh(&format!("rm -f {data_dir}/filler; cat {log_dir}/t.stdout.* | grep -v '^1'; true")).await;
         let has_marker =

@@ -3,7 +3,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, LabCluster, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 /// Reads the previous task's data, appends its own for the next, and only then records what it read.
@@ -22,7 +22,7 @@ async fn migrate(lab: Lab) {
     let mut job = cluster.job("keeps", "service", 1, SCRIPT);
     job["Job"]["TaskGroups"][0]["EphemeralDisk"] = json!({ "SizeMB": 20, "Migrate": true, "Sticky": true });
     job["Job"]["TaskGroups"][0]["Migrate"] = json!({ "MaxParallel": 1, "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
-    until("the job is registered", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
+    wait_until("the job is registered", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
     cluster.wait_for_running("keeps", 1).await;
     let (first_id, first_node) = running_allocation(&cluster).await;
     until_recorded(&cluster, &format!("{first_node} finds")).await;
@@ -49,7 +49,8 @@ async fn migrate(lab: Lab) {
 
     // On the same node the files are moved, not copied.
     let inode = client_named(&cluster, &second_node).sh(&format!("stat -c %i {data_dir}/large"));
-    until("the allocation is stopped", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({}))).await;
+    wait_until("the allocation is stopped", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({})))
+        .await;
     let (third_id, third_node) = until_replaced(&cluster, &second_id).await;
     assert_eq!(third_node, second_node);
     until_recorded(
@@ -64,7 +65,7 @@ async fn migrate(lab: Lab) {
     // Nothing is migrated if the data exceeds the job's disk size, and an event says so.
     client_named(&cluster, &third_node).sh(&format!("head -c 60000000 /dev/zero >{data_dir}/too-much"));
     let first_node_id = node_id(&cluster, &first_node).await;
-    until("the first node is eligible again", || {
+    wait_until("the first node is eligible again", || {
         put(server, format!("/v1/node/{first_node_id}/drain"), json!({ "DrainSpec": null, "MarkEligible": true }))
     })
     .await;
@@ -72,7 +73,7 @@ async fn migrate(lab: Lab) {
     let (fourth_id, fourth_node) = until_replaced(&cluster, &third_id).await;
     assert_eq!(fourth_node, first_node);
     until_recorded(&cluster, &format!("{first_node} finds \n")).await;
-    let reported = until("the event is emitted", || async {
+    let reported = wait_until("the event is emitted", || async {
         let allocation = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
         let events = allocation["TaskStates"]["t"]["Events"].to_string();
         if events.contains("could not be migrated") { Ok(events) } else { Err(allocation.to_string()) }
@@ -99,7 +100,7 @@ async fn running_allocation(cluster: &LabCluster) -> (String, String) {
 
 /// Waits until an allocation other than `old` is running, and `old` is not.
 async fn until_replaced(cluster: &LabCluster, old: &str) -> (String, String) {
-    until("the replacement runs", || async {
+    wait_until("the replacement runs", || async {
         let stubs = cluster.servers[0].get("/v1/job/keeps/allocations").await?;
         let running: Vec<&Value> =
             stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running").collect();
@@ -113,7 +114,7 @@ async fn until_replaced(cluster: &LabCluster, old: &str) -> (String, String) {
 
 /// Waits until a task has recorded this text.
 async fn until_recorded(cluster: &LabCluster, expected: &str) {
-    until("the task has recorded what it found", || async {
+    wait_until("the task has recorded what it found", || async {
         let found = std::fs::read_to_string(cluster.lab.shared_dir().join("found")).unwrap_or_default();
         if found.contains(expected) { Ok(()) } else { Err(format!("{found}; wanted {expected:?}")) }
     })
@@ -121,7 +122,7 @@ async fn until_recorded(cluster: &LabCluster, expected: &str) {
 }
 
 async fn node_id(cluster: &LabCluster, name: &str) -> String {
-    until("the node is listed", || async {
+    wait_until("the node is listed", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
         let found = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == *name);
         found.map(|node| json_string(&node["ID"])).ok_or(nodes.to_string())
@@ -132,7 +133,8 @@ async fn node_id(cluster: &LabCluster, name: &str) -> String {
 async fn drain(cluster: &LabCluster, name: &str) {
     let node = node_id(cluster, name).await;
     let spec = json!({ "DrainSpec": { "Deadline": 60_000_000_000_u64 } });
-    until("the node is drained", || put(&cluster.servers[0], format!("/v1/node/{node}/drain"), spec.clone())).await;
+    wait_until("the node is drained", || put(&cluster.servers[0], format!("/v1/node/{node}/drain"), spec.clone()))
+        .await;
 }
 
 fn json_string(value: &Value) -> String {

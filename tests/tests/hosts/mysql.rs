@@ -3,7 +3,7 @@
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, with_lab};
-use nomadd_tests::{scenarios, until};
+use nomadd_tests::{scenarios, wait_until};
 
 /// Copies the host's MariaDB server and its libraries, and adds an entrypoint that initialises the database as the
 /// official image does.
@@ -64,7 +64,7 @@ async fn mysql(lab: Lab) {
     host.write_file("mysql.nomad", &job);
     host.write_file("without.nomad", &remove_block(&remove_block(&job, "volume_mount {"), "volume \"mysql-vol\" {"));
 
-    until("the job is run", || async {
+    wait_until("the job is run", || async {
         let output = host.ctl(&["job", "run", "-hcl1", "mysql.nomad"]).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })
@@ -94,7 +94,7 @@ fn remove_block(job: &str, header: &str) -> String {
 
 /// Runs a statement over the network once the server is up, and returns the result.
 async fn query(host: &Host, statement: &str) -> String {
-    until("the database responds", || async {
+    wait_until("the database responds", || async {
         let client = ["mariadb", "--no-defaults", "-h10.77.0.1", "-uroot", "-prooooot", "-N", "-e", statement];
         let output = host.run(&client).await;
         // Retry only connection failures.
@@ -106,7 +106,7 @@ async fn query(host: &Host, statement: &str) -> String {
 
 async fn stop_job(host: &Host) {
     host.ctl(&["job", "stop", "mysql-5.7"]).await.expect_ok();
-    until("the allocations are complete", || async {
+    wait_until("the allocations are complete", || async {
         let allocations = host.get("/v1/job/mysql-5.7/allocations").await?;
         let all_complete =
             allocations.as_array().into_iter().flatten().all(|allocation| allocation["ClientStatus"] == "complete");

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, running_allocations, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::crashes::{assert_settled, assert_undisturbed};
@@ -18,7 +18,7 @@ fn other_servers(cluster: &LabCluster, index: usize) -> Vec<&Host> {
 /// Waits until the remaining servers have elected a new leader and accept writes.
 async fn until_new_leader(cluster: &LabCluster, writer: &Writer, old_leader: usize) {
     let remaining_servers = other_servers(cluster, old_leader);
-    until("a new leader is elected", || async {
+    wait_until("a new leader is elected", || async {
         let new_leader = cluster.leader_among(&remaining_servers).await;
         if new_leader == old_leader { Err(new_leader) } else { Ok(()) }
     })
@@ -107,7 +107,7 @@ async fn partitions(lab: Lab) {
 
     println!("== two followers cannot reach each other, but both reach the leader");
     // Retry if the leader was starved for half a second, since an election is then correct.
-    until("the leader keeps its leadership, since it reaches all servers", || async {
+    wait_until("the leader keeps its leadership, since it reaches all servers", || async {
         let index = cluster.leader().await;
         let leader = &cluster.servers[index];
         let [first, second] = other_servers(&cluster, index).try_into().ok().unwrap();
@@ -121,7 +121,7 @@ async fn partitions(lab: Lab) {
     .await;
     assert_undisturbed(&cluster, &writer, "a broken link between followers").await;
     cluster.wait_for_voters(3).await;
-    until("former leaders run no leader loops", || async {
+    wait_until("former leaders run no leader loops", || async {
         let found = leader_loops(&cluster).await?;
         if found[..2] == [idle_loops; 2] { Ok(()) } else { Err(format!("{found:?}, not {idle_loops} on two of them")) }
     })
@@ -155,18 +155,18 @@ async fn client_partitions_and_loss(lab: Lab) {
     let disconnected = &cluster.clients[0];
     run_pinned(&cluster, "stops", "c1", &json!({ "StopOnClientAfter": 5_000_000_000_u64 })).await;
     cluster.lab.set_link(disconnected, false);
-    until("the disconnected node is down", || async {
+    wait_until("the disconnected node is down", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
         let down = nodes.as_array().unwrap().iter().any(|node| node["Name"] == "c1" && node["Status"] == "down");
         if down { Ok(()) } else { Err(nodes.to_string()) }
     })
     .await;
-    until("its tasks are replaced", || async {
+    wait_until("its tasks are replaced", || async {
         let processes = running_allocations(&lab_id, "web");
         if processes.len() == 12 { Ok(()) } else { Err(processes) }
     })
     .await;
-    until("the task with stop_on_client_after has exited", || async {
+    wait_until("the task with stop_on_client_after has exited", || async {
         let processes = running_allocations(&lab_id, "stops");
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
@@ -185,7 +185,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     let replaced = web_allocations.as_array().unwrap().iter().filter(runs_on_c2).count();
     let expected_starts = 12 + replaced;
     cluster.lab.set_link(&cluster.clients[1], false);
-    until("the node is disconnected and its allocation is unknown", || async {
+    wait_until("the node is disconnected and its allocation is unknown", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
         let allocations = cluster.servers[0].get("/v1/job/lasts/allocations").await?;
         let is_disconnected = |node: &Value| node["Name"] == "c2" && node["Status"] == "disconnected";
@@ -195,7 +195,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     })
     .await;
     // If the node reconnected before its job was evaluated, the tasks would stay.
-    until("the tasks of the other job are replaced", || async {
+    wait_until("the tasks of the other job are replaced", || async {
         let processes = running_allocations(&lab_id, "web");
         if processes.len() == 10 + replaced { Ok(()) } else { Err(processes) }
     })
@@ -237,7 +237,7 @@ async fn paused_client(lab: Lab) {
     let lab_id = cluster.lab.id();
     let before = running_allocations(&lab_id, "web");
     LabCluster::signal_agent(&cluster.clients[0], "STOP");
-    until("its still-running task has a replacement", || async {
+    wait_until("its still-running task has a replacement", || async {
         let processes = running_allocations(&lab_id, "web");
         if processes.len() == 3 { Ok(()) } else { Err(processes) }
     })
@@ -267,7 +267,7 @@ async fn no_inbound_connections(lab: Lab) {
     cluster.wait_for_running("told", 1).await;
     let stubs = server.get("/v1/job/told/allocations").await.unwrap();
     let id = stubs[0]["ID"].as_str().unwrap();
-    until("its log is read through the server", || async {
+    wait_until("its log is read through the server", || async {
         let logs = server.ctl(&["alloc", "logs", id]).await;
         if logs.stdout == "hello\n" { Ok(()) } else { Err(logs) }
     })
@@ -291,13 +291,13 @@ async fn late_address(lab: Lab) {
     let roles = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
     host.write_file("agent.hcl", &format!("data_dir = \"/tmp/data\"\nadvertise {{\n{advertised}}}\n{roles}"));
     host.start_agent("agent", "-config=/tmp/agent.hcl");
-    until("the node is registered", || async {
+    wait_until("the node is registered", || async {
         let output = host.ctl(&["node", "status", "-self"]).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
     host.sh(&format!("ip addr add {address}/24 dev eth0 && ip route add default via 10.77.0.254"));
-    until("the node has the host's address", || async {
+    wait_until("the node has the host's address", || async {
         let nodes = host.get("/v1/nodes").await?;
         let node = host.get(&format!("/v1/node/{}", nodes[0]["ID"].as_str().ok_or("no node")?)).await?;
         let found = &node["Attributes"]["unique.network.ip-address"];

@@ -2,7 +2,7 @@
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::json;
 
 use super::units::{job, register, until_status};
@@ -63,7 +63,7 @@ async fn propagation(lab: Lab) {
             let directory = format!("/srv/data/{id}");
             host.sh(&format!("mkdir -m 777 {directory} {directory}/in {directory}/out")).await;
             register(&host, &body).await;
-            until("the task runs", || async {
+            wait_until("the task runs", || async {
                 let is_running = host.run(&["test", "-e", &format!("{directory}/runs")]).await.code == 0;
                 if is_running { Ok(()) } else { Err(host.get(&format!("/v1/job/{id}/allocations")).await) }
             })

@@ -3,7 +3,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::units::{job, last_event, register, until_status};
@@ -19,7 +19,7 @@ async fn as_user(host: &SystemdHost, line: &str) -> String {
 }
 
 async fn until_node_ready(host: &SystemdHost) -> Value {
-    until("the node is ready", || async {
+    wait_until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] != "ready" {
             return Err(format!("{nodes}; {}", host.run(&["journalctl", "-n50", "--no-pager"]).await.stdout));
@@ -34,7 +34,7 @@ async fn assert_root_only_jobs_are_rejected(host: &SystemdHost) {
     let mut isolated = job("isolated", "batch", &[("t", "true")]);
     isolated["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
     register(host, &isolated).await;
-    until("`job why` names the missing driver", || async {
+    wait_until("`job why` names the missing driver", || async {
         let explanation = host.run(&["nomadctl", "job", "why", "isolated"]).await;
         if explanation.stdout.contains("exec") { Ok(()) } else { Err(explanation) }
     })
@@ -55,7 +55,7 @@ fn unprivileged_agent_runs_tasks_as_user_units() {
 async fn user_service(lab: Lab) {
     let host = SystemdHost::boot(&lab, "host").await;
     host.sh("useradd -m alice && loginctl enable-linger alice").await;
-    until("the user's systemd runs", || async {
+    wait_until("the user's systemd runs", || async {
         let state = host.run(&["systemctl", "is-active", "user@$(id -u alice)"]).await;
         let sockets = host.sh("ls /run/user/$(id -u alice)/systemd /run/user/$(id -u alice)/bus 2>&1; true").await;
         if sockets.contains("private") && sockets.contains("/bus\n") { Ok(()) } else { Err((state, sockets)) }
@@ -82,7 +82,7 @@ async fn user_service(lab: Lab) {
     let list_units = "systemctl --user list-units --plain --no-legend '*.*.*.*.*.service'";
     let units = as_user(&host, list_units).await;
     assert!(units.starts_with("mine.g.t.") && units.lines().count() == 1, "{units}");
-    until("the task prints its user", || async {
+    wait_until("the task prints its user", || async {
         let output = host.run(&["nomadctl", "alloc", "logs", id]).await;
         if output.stdout == "I am alice\n" { Ok(()) } else { Err(output) }
     })
@@ -95,10 +95,10 @@ async fn user_service(lab: Lab) {
     until_status(&host, "mine", "running").await;
     let signal =
         Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" })).unwrap();
-    until("the signal request succeeds", || async { host.call::<Value>(signal.clone()).await }).await;
+    wait_until("the signal request succeeds", || async { host.call::<Value>(signal.clone()).await }).await;
     let failed = until_status(&host, "mine", "failed").await;
     assert_eq!(last_event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
-    until("the task's unit is removed", || async {
+    wait_until("the task's unit is removed", || async {
         let units = as_user(&host, list_units).await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
@@ -126,13 +126,13 @@ async fn delegated_cgroup(lab: Lab) {
     register(&host, &job("mine", "service", &[("t", "sleep 1000 & exec sleep 1000")])).await;
     until_status(&host, "mine", "running").await;
     let find_cgroup = "find /sys/fs/cgroup -path '*/alices.service/nomad.slice/*.t' -type d";
-    until("the task's processes are in their own cgroup", || async {
+    wait_until("the task's processes are in their own cgroup", || async {
         let pids = host.sh(&format!("cat $({find_cgroup})/cgroup.procs")).await;
         if pids.lines().count() == 2 { Ok(()) } else { Err(pids) }
     })
     .await;
     let _: Value = host.call(Request::delete("/v1/job/mine")).await.unwrap();
-    until("both processes have exited and the cgroup is removed", || async {
+    wait_until("both processes have exited and the cgroup is removed", || async {
         let remaining = host.sh(&format!("{find_cgroup}; pgrep -u alice sleep; true")).await;
         if remaining.is_empty() { Ok(()) } else { Err(remaining) }
     })

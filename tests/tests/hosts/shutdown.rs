@@ -3,7 +3,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::units;
@@ -49,7 +49,7 @@ fn recorded_lines(host: &SystemdHost) -> Vec<String> {
 
 /// Waits until tasks have recorded `count` lines, and returns all lines.
 async fn until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
-    until("the tasks have recorded their lines", || async {
+    wait_until("the tasks have recorded their lines", || async {
         let lines = recorded_lines(host);
         if lines.len() >= count { Ok(lines) } else { Err(lines) }
     })
@@ -58,7 +58,7 @@ async fn until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
 
 /// Waits until the job's only allocation is running, and returns its ID.
 async fn until_running(host: &SystemdHost) -> String {
-    until("the job runs", || async {
+    wait_until("the job runs", || async {
         let stubs = host.get("/v1/job/web/allocations").await?;
         let running = |stub: &&Value| {
             let is_task_running = |task: &str| stub["TaskStates"][task]["State"] == "running";
@@ -86,7 +86,7 @@ async fn host_shutdown(lab: Lab, supervisor: &str, systemctl_command: &str) {
     );
     host.sh(&short_timeout).await;
     host.start_agent(&agent_config).await;
-    until("the job is registered", || async {
+    wait_until("the job is registered", || async {
         host.call::<Value>(Request::put("/v1/jobs").json(&job()).unwrap()).await.map(drop)
     })
     .await;
@@ -101,7 +101,7 @@ async fn host_shutdown(lab: Lab, supervisor: &str, systemctl_command: &str) {
     assert_eq!(started, ["helper up", "server up"], "an agent restart does not affect its tasks");
 
     host.sh(&format!("systemctl {systemctl_command}")).await;
-    until("the node accepts no placements while its tasks stop", || async {
+    wait_until("the node accepts no placements while its tasks stop", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "initializing" { Ok(()) } else { Err(nodes.to_string()) }
     })
@@ -142,7 +142,7 @@ async fn drain_on_shutdown(lab: Lab) {
     );
     let client_only = units::AGENT_CONFIG.replace("server {\n  enabled = true\n}\n", "leave_on_interrupt = true\n");
     second.start_agent(&client_only.replace("client {\n", &client_block)).await;
-    let node = until("the second node is ready", || async {
+    let node = wait_until("the second node is ready", || async {
         let nodes = first.get("/v1/nodes").await?;
         let ready = nodes
             .as_array()
@@ -163,7 +163,7 @@ async fn drain_on_shutdown(lab: Lab) {
     units::register(&first, &body).await;
     let until_running_on = |on_second: bool| {
         let (first, node) = (&first, &node);
-        until("the job runs on the expected node", move || async move {
+        wait_until("the job runs on the expected node", move || async move {
             let allocations = first.get("/v1/job/web/allocations").await?;
             let is_placed = |allocation: &Value| {
                 allocation["ClientStatus"] == "running"

@@ -3,7 +3,7 @@
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 
 const AGENT_CONFIG: &str = r#"data_dir = "/tmp/data"
 server {
@@ -34,12 +34,12 @@ fn job(name: &str, image: &str, script: &str) -> String {
 async fn run_to_completion(host: &Host, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
     host.write_file(&file, text);
-    until("the job is registered", || async {
+    wait_until("the job is registered", || async {
         let output = host.ctl(&["job", "run", "-detach", &file]).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })
     .await;
-    until(&format!("{name} is terminal"), || async {
+    wait_until(&format!("{name} is terminal"), || async {
         let allocations = host.get(&format!("/v1/job/{name}/allocations")).await?;
         let status = allocations[0]["ClientStatus"].as_str().unwrap_or_default();
         if !matches!(status, "complete" | "failed") {
@@ -79,7 +79,7 @@ async fn full_disk(lab: Lab) {
     );
     host.ctl(&["job", "stop", "-purge", "leaves"]).await.expect_ok();
     host.ctl(&["system", "gc"]).await.expect_ok();
-    until("the allocation's files are removed", || async {
+    wait_until("the allocation's files are removed", || async {
         let used = host.sh("df --output=pcent /tmp/small | tail -1");
         if used.trim().trim_end_matches('%').parse::<u32>().unwrap() < 50 { Ok(()) } else { Err(used) }
     })

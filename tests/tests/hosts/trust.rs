@@ -1,7 +1,7 @@
 //! A cluster with mutual TLS and encrypted gossip rejects untrusted peers, and the error names the setting to change.
 
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 
 #[test]
 fn untrusted_peers_are_rejected_with_the_setting_to_fix() {
@@ -37,7 +37,7 @@ fn start_agent(lab: &Lab, name: &str, configuration: &str) -> Host {
 
 /// Waits until the host's agent has logged a line that contains all these fragments.
 async fn until_logged(host: &Host, fragments: &[&str]) {
-    until(&format!("{} logs {fragments:?}", host.name()), || async {
+    wait_until(&format!("{} logs {fragments:?}", host.name()), || async {
         let log = host.log("agent");
         let is_logged = log.lines().any(|line| fragments.iter().all(|fragment| line.contains(fragment)));
         if is_logged { Ok(()) } else { Err(log) }
@@ -68,7 +68,7 @@ async fn untrusted_peers(lab: Lab) {
         let listed = first.get("/v1/nodes").await?;
         Ok::<_, String>(listed.as_array().map_or(0, Vec::len))
     };
-    until("the client with a valid certificate is registered", || async {
+    wait_until("the client with a valid certificate is registered", || async {
         match node_count().await {
             Ok(1) => Ok(()),
             result => Err(format!("{result:?} {}", first.log("agent"))),
@@ -87,7 +87,7 @@ async fn untrusted_peers(lab: Lab) {
     // A server with the gossip key and a client certificate joins gossip but not Raft.
     let impostor =
         start_agent(&lab, "s7", &server_config("s7", 0, &encrypt_setting(&key), &tls_block("ca", "ca", "client")));
-    until("the agent responds", || impostor.get("/v1/agent/self")).await;
+    wait_until("the agent responds", || impostor.get("/v1/agent/self")).await;
     impostor.join_with_retry("10.77.0.1").await;
     until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
     let peers = first.get("/v1/operator/raft/configuration").await.unwrap();
@@ -103,10 +103,10 @@ async fn untrusted_peers(lab: Lab) {
     let wrong_key = start_agent(&lab, "s8", &server_config("s8", 0, &encrypt_setting(&other_key), &server_tls));
     let no_key = start_agent(&lab, "s9", &server_config("s9", 0, "", &server_tls));
     for (outsider, message) in [(&wrong_key, "`encrypt`"), (&no_key, "set `encrypt`")] {
-        until("the agent responds", || outsider.get("/v1/agent/self")).await;
+        wait_until("the agent responds", || outsider.get("/v1/agent/self")).await;
         outsider.until_join_fails("10.77.0.1", message).await;
     }
-    until("undecryptable packets are counted", || async {
+    wait_until("undecryptable packets are counted", || async {
         let count = dropped_packets().await;
         if count > before { Ok(()) } else { Err(count) }
     })
@@ -114,16 +114,16 @@ async fn untrusted_peers(lab: Lab) {
 
     // A server with the right key and certificate is admitted, and the key is rotated while both run.
     let second = start_agent(&lab, "s2", &server_config("s2", 0, &encrypt_setting(&key), &server_tls));
-    until("the agent responds", || second.get("/v1/agent/self")).await;
+    wait_until("the agent responds", || second.get("/v1/agent/self")).await;
     second.join_with_retry("10.77.0.1").await;
-    until("s2 becomes a Raft peer", || async {
+    wait_until("s2 becomes a Raft peer", || async {
         let peers = first.get("/v1/operator/raft/configuration").await?;
         let is_peer = peers["Servers"].as_array().into_iter().flatten().any(|member| member["Node"] == "s2.global");
         if is_peer { Ok(()) } else { Err(peers.to_string()) }
     })
     .await;
     drop(impostor);
-    until("the impostor is marked as failed", || async {
+    wait_until("the impostor is marked as failed", || async {
         let members = first.get("/v1/agent/members").await?;
         let members = members["Members"].as_array().unwrap();
         let has_failed = members.iter().any(|member| member["Name"] == "s7.global" && member["Status"] == "failed");
@@ -132,7 +132,7 @@ async fn untrusted_peers(lab: Lab) {
     .await;
     for (operation, key) in [("install", &other_key), ("use", &other_key), ("remove", &key)] {
         // Retry if a member was slow to respond.
-        until("the keyring is changed", || async {
+        wait_until("the keyring is changed", || async {
             let output = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
             if output.code == 0 { Ok(()) } else { Err(output) }
         })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 pub const AGENT_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  supervisor = \"systemd\"\n}\n\
@@ -43,7 +43,7 @@ fn percent_encode(text: &str) -> String {
 pub async fn boot(lab: &Lab, agent_config: &str) -> SystemdHost {
     let host = SystemdHost::boot(lab, "host").await;
     host.start_agent(agent_config).await;
-    until("the node is ready", || async {
+    wait_until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(format!("{nodes}; {}", host.agent_log().await)) }
     })
@@ -58,7 +58,7 @@ pub async fn register(host: &SystemdHost, job: &Value) {
 
 /// Waits until the only allocation of a job has this status, and returns it.
 pub async fn until_status(host: &SystemdHost, job_id: &str, status: &str) -> Value {
-    until(&format!("{job_id} is {status}"), || async {
+    wait_until(&format!("{job_id} is {status}"), || async {
         let stubs = host.get(&format!("/v1/job/{}/allocations", percent_encode(job_id))).await?;
         match stubs.as_array().and_then(|stubs| stubs.iter().find(|stub| stub["ClientStatus"] == status)) {
             Some(stub) => Ok(stub.clone()),
@@ -83,7 +83,7 @@ fn short_id(allocation: &Value) -> String {
 /// is.
 pub async fn until_unit(host: &SystemdHost, allocation: &Value, task: &str) -> String {
     let id_prefix = short_id(allocation);
-    until("a task has its unit", || async {
+    wait_until("a task has its unit", || async {
         let mut found = Vec::new();
         for unit in host.task_units().await {
             let fields = host.unit_property(&unit, "LogExtraFields").await;
@@ -125,7 +125,7 @@ async fn limits_and_exits(lab: Lab) {
     assert_eq!(host.sh(&read_limit_command).await.trim(), (32 << 20).to_string());
     let first_pid = format!("$(cat $(find /sys/fs/cgroup -path '*{path}/task/cgroup.procs') | head -n1)");
     let inspect_command = format!("pid={first_pid}; tr '\\0' ' ' </proc/$pid/cmdline; cat /proc/$pid/cgroup; true");
-    let process_info = until("the shell has exec'd the command", || async {
+    let process_info = wait_until("the shell has exec'd the command", || async {
         let output = host.sh(&inspect_command).await;
         if output.starts_with("sleep 100000") { Ok(output) } else { Err(output) }
     })
@@ -164,7 +164,7 @@ async fn limits_and_exits(lab: Lab) {
     many["Job"]["TaskGroups"][0]["Count"] = json!(150);
     many["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "CPU": 1, "MemoryMB": 10 });
     register(&host, &many).await;
-    until("all allocations are complete", || async {
+    wait_until("all allocations are complete", || async {
         let allocations = host.get("/v1/job/many/allocations").await?;
         let count = |status: &str| {
             allocations.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == status).count()
@@ -178,11 +178,13 @@ async fn limits_and_exits(lab: Lab) {
     let script = "trap '' INT TERM; touch /lab/own/ignores; while :; do sleep 1; done";
     register(&host, &job("stubborn", "service", &[("t", script)])).await;
     let stubborn = until_status(&host, "stubborn", "running").await;
-    until("the task ignores signals", || async { if host.path("ignores").exists() { Ok(()) } else { Err("not yet") } })
-        .await;
+    wait_until("the task ignores signals", || async {
+        if host.path("ignores").exists() { Ok(()) } else { Err("not yet") }
+    })
+    .await;
     let id = stubborn["ID"].as_str().unwrap();
     let _: Value = host.call(Request::delete("/v1/job/stubborn")).await.unwrap();
-    until("the stubborn task is killed", || async {
+    wait_until("the stubborn task is killed", || async {
         let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
         let state = &allocation["TaskStates"]["t"];
         if state["State"] != "dead" {
@@ -194,7 +196,7 @@ async fn limits_and_exits(lab: Lab) {
         Ok(())
     })
     .await;
-    until("only the unit and the slice of web are left", || async {
+    wait_until("only the unit and the slice of web are left", || async {
         let slices = host.sh("systemctl list-units --all --plain --no-legend 'nomad-*.slice'").await;
         let units = host.task_units().await;
         if units == [unit.clone()] && slices.lines().count() == 1 { Ok(()) } else { Err((units, slices)) }
@@ -218,7 +220,7 @@ async fn isolated_task(lab: Lab) {
     let allocation = until_status(&host, "inside", "running").await;
     let unit = until_unit(&host, &allocation, "t").await;
     let path = host.unit_property(&unit, "ControlGroup").await;
-    until("the task prints its PID, user and memory limit", || async {
+    wait_until("the task prints its PID, user and memory limit", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
         if output.trim() == format!("up 1 nobody {}", 32 << 20) { Ok(()) } else { Err(output) }
     })
@@ -233,7 +235,7 @@ async fn isolated_task(lab: Lab) {
     until_status(&host, "inside", "running").await;
     assert!(host.sh(&list_pids).await.split_whitespace().any(|candidate| candidate == pid), "the task keeps its PID");
     host.sh(&format!("kill -USR1 {pid}")).await;
-    until("its exit is reported", || async {
+    wait_until("its exit is reported", || async {
         let id = allocation["ID"].as_str().unwrap();
         let allocation = host.get(&format!("/v1/allocation/{id}")).await?;
         let state = &allocation["TaskStates"]["t"];
@@ -272,7 +274,7 @@ async fn unit_names(lab: Lab) {
     for id in ids {
         let _: Value = host.call(Request::delete(format!("/v1/job/{}", percent_encode(id)))).await.unwrap();
     }
-    until("all units are removed", || async {
+    wait_until("all units are removed", || async {
         let units = host.task_units().await;
         if units.is_empty() { Ok(()) } else { Err(units) }
     })
@@ -304,7 +306,7 @@ async fn restarts(lab: Lab) {
     }
     host.kill_agent().await;
     until_status(&host, "stays", "running").await;
-    until("the orphaned unit is removed", || async {
+    wait_until("the orphaned unit is removed", || async {
         let units = host.task_units().await;
         let mut expected = vec![format!("{foreign}.service"), format!("{unlabelled}.service"), unit.clone()];
         expected.sort();
@@ -350,7 +352,7 @@ async fn new_state_dir(lab: Lab) {
     let unit = until_unit(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     host.start_agent(&AGENT_CONFIG.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
-    until("the log explains how to stop the unit", || async {
+    wait_until("the log explains how to stop the unit", || async {
         let log = host.agent_log().await;
         if log.contains(&format!("systemctl stop {unit}")) { Ok(()) } else { Err(log) }
     })
@@ -372,7 +374,7 @@ async fn executor_crash(lab: Lab) {
     let failed = until_status(&host, "web", "failed").await;
     let details = &last_event(&failed, "t", "Terminated")["Details"];
     assert_eq!(details["exit_message"], "the task's executor died, so the task was killed", "{details}");
-    until("the task's processes and unit are removed", || async {
+    wait_until("the task's processes and unit are removed", || async {
         let remaining = (host.sh("pgrep -x sleep; true").await, host.task_units().await);
         if remaining.0.is_empty() && remaining.1.is_empty() { Ok(()) } else { Err(remaining) }
     })
@@ -395,7 +397,7 @@ async fn watchdog(lab: Lab) {
     host.sh(&format!("{short_watchdog} && systemctl daemon-reload && systemctl restart nomadd")).await;
     let old_pid = host.unit_property("nomadd", "MainPID").await;
     host.sh("systemctl kill -s STOP --kill-whom=main nomadd").await;
-    until("systemd has restarted the agent", || async {
+    wait_until("systemd has restarted the agent", || async {
         let (state, pid) =
             (host.unit_property("nomadd", "ActiveState").await, host.unit_property("nomadd", "MainPID").await);
         if state == "active" && pid != old_pid && pid != "0" { Ok(()) } else { Err((state, pid)) }
@@ -419,7 +421,7 @@ async fn reload_log_level(lab: Lab) {
     let before = host.agent_log().await;
     assert!(!before.contains("[INFO]"), "{before}");
     host.sh("systemctl reload nomadd").await;
-    until("INFO messages are logged", || async {
+    wait_until("INFO messages are logged", || async {
         let log = host.agent_log().await;
         if log.contains("[INFO]") && log.contains("configuration reloaded") { Ok(()) } else { Err(log) }
     })
@@ -468,7 +470,7 @@ async fn no_fd_passing(lab: Lab) {
     register(&host, &job("after", "service", &[("t", "exec sleep 10000")])).await;
     until_status(&host, "after", "running").await;
     assert_eq!(host.task_units().await, [unit]);
-    until("the log reports the reason", || async {
+    wait_until("the log reports the reason", || async {
         let log = host.agent_log().await;
         if log.contains("D-Bus cannot pass a socket to systemd") { Ok(()) } else { Err(log) }
     })
@@ -486,7 +488,7 @@ async fn private_mounts(lab: Lab) {
     let harden = format!("mkdir {directory} && printf '[Service]\\nProtectSystem=yes\\n' >{directory}/harden.conf");
     // systemd keeps retrying the start.
     host.sh(&format!("{harden} && systemctl daemon-reload && systemctl restart --no-block nomadd")).await;
-    until("the log names the private mount namespace", || async {
+    wait_until("the log names the private mount namespace", || async {
         let log = host.agent_log().await;
         if log.contains("nomadd.service has a private mount namespace") { Ok(()) } else { Err(log) }
     })
@@ -504,7 +506,7 @@ async fn journal(lab: Lab) {
     let script = "echo fine; echo broken >&2; printf 'the end'";
     register(&host, &job("web", "batch", &[("t", script)])).await;
     let allocation = until_status(&host, "web", "complete").await;
-    let lines = until("the lines arrive", || async {
+    let lines = wait_until("the lines arrive", || async {
         let printed = host.run(&["journalctl", "-o", "json", "--no-pager", "NOMAD_JOB_ID=web"]).await.stdout;
         let lines: Vec<Value> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let entry_with = |text: &str| lines.iter().find(|line| line["MESSAGE"] == text).cloned();
@@ -538,7 +540,7 @@ async fn journal(lab: Lab) {
     until_status(&host, "flood", "complete").await;
     let logged = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=silent"]).await.stdout;
     assert!(!logged.contains("secret"), "{logged}");
-    until("every line is in the journal or reported as only in the file", || async {
+    wait_until("every line is in the journal or reported as only in the file", || async {
         let printed = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=flood", "SYSLOG_IDENTIFIER=t"]);
         let printed = printed.await.stdout;
         let parse_skipped_count =
@@ -570,13 +572,13 @@ async fn unit_name_conflict(lab: Lab) {
     let unit_name = |attempt: u32| format!("web.g.t.{id_prefix}.{attempt}.service");
     host.sh(&format!("systemd-run --unit {} sleep 10000", unit_name(1))).await;
     let _: Value = host.call(restart()).await.unwrap();
-    let fallback_unit = until("the task runs under its fallback name", || async {
+    let fallback_unit = wait_until("the task runs under its fallback name", || async {
         let units = host.task_units().await;
         let fallback_unit = units.iter().find(|unit| unit.starts_with("web.g.t_") && unit.ends_with(".1.service"));
         fallback_unit.cloned().ok_or(units)
     })
     .await;
-    until("the API reports the task as running", || async {
+    wait_until("the API reports the task as running", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?;
         let state = &found["TaskStates"]["t"];
         if state["State"] == "running" && state["Restarts"] == 1 { Ok(()) } else { Err(state.to_string()) }
@@ -589,12 +591,12 @@ async fn unit_name_conflict(lab: Lab) {
         host.sh(&format!("systemd-run --unit {unit} sleep 10000")).await;
     }
     let _: Value = host.call(restart()).await.unwrap();
-    until("the third attempt runs", || async {
+    wait_until("the third attempt runs", || async {
         let units = host.task_units().await;
         if units.contains(&unit_name(3)) { Ok(()) } else { Err(units) }
     })
     .await;
-    until("an event names the conflicting unit", || async {
+    wait_until("an event names the conflicting unit", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();
         let expected = format!("systemd unit {} exists and belongs to another task", unit_name(2));
         if found.contains(&expected) { Ok(()) } else { Err(found) }

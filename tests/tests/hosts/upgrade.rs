@@ -4,7 +4,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, server_config, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::crashes::assert_undisturbed;
@@ -23,7 +23,7 @@ async fn upgrade(lab: Lab) {
     cluster.run_service("web", 10).await;
     let writer = Writer::start(&cluster);
     assert_undisturbed(&cluster, &writer, "start-up").await;
-    until("the current release returns 404 for the path", || async {
+    wait_until("the current release returns 404 for the path", || async {
         match cluster.servers[0].get(REHEARSAL_PATH).await {
             Err(error) if error.contains("404") => Ok(()),
             other => Err(other),
@@ -37,7 +37,7 @@ async fn upgrade(lab: Lab) {
         let outdated_names: Vec<String> =
             cluster.servers[index + 1..].iter().map(|host| format!("{}.global", host.name())).collect();
         if !outdated_names.is_empty() {
-            let rejection = until("the new command is rejected, naming the servers to upgrade", || async {
+            let rejection = wait_until("the new command is rejected, naming the servers to upgrade", || async {
                 // Repeated on each attempt, since leadership may have moved, even to a server of the old release.
                 make_leader(&cluster, &cluster.servers[0]).await;
                 match submit_note(&cluster.servers[0], "too early").await {
@@ -57,9 +57,9 @@ async fn upgrade(lab: Lab) {
         }
         assert_undisturbed(&cluster, &writer, &format!("the upgrade of {}", server.name())).await;
     }
-    until("the new command is accepted", || submit_note(&cluster.servers[0], "upgraded")).await;
+    wait_until("the new command is accepted", || submit_note(&cluster.servers[0], "upgraded")).await;
     for server in &cluster.servers {
-        until("every server has applied it", || async {
+        wait_until("every server has applied it", || async {
             let stored = server.get(REHEARSAL_PATH).await?;
             if stored == json!({ "Note": "upgraded", "CommandSet": 3 }) { Ok(()) } else { Err(stored.to_string()) }
         })
@@ -84,7 +84,7 @@ async fn upgrade(lab: Lab) {
     let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", cluster.servers[0].address());
     old_server.write_file("agent.hcl", &server_config("late", 3, &join, ""));
     LabCluster::start_agent(&old_server);
-    until("the leader logs why the old server is not admitted", || async {
+    wait_until("the leader logs why the old server is not admitted", || async {
         let logs: Vec<String> = cluster.servers.iter().map(|server| server.log("agent")).collect();
         let reported = logs.iter().any(|log| log.contains("late.global runs an older release"));
         if reported { Ok(()) } else { Err(logs) }
@@ -101,13 +101,13 @@ async fn restart_as_next_release(host: &Host) {
     LabCluster::stop_agent(host).await;
     host.sh(&format!("export {NEXT_RELEASE_VAR}=1"));
     LabCluster::start_agent(host);
-    until("the restarted agent responds", || host.get("/v1/agent/self")).await;
+    wait_until("the restarted agent responds", || host.get("/v1/agent/self")).await;
 }
 
 /// Makes a server the leader.
 async fn make_leader(cluster: &LabCluster, server: &Host) {
     let index = cluster.servers.iter().position(|other| other.name() == server.name());
-    until("the upgraded server is the leader", || async {
+    wait_until("the upgraded server is the leader", || async {
         if Some(cluster.leader().await) == index {
             return Ok(());
         }

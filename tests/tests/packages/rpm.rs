@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 
 use crate::{build_package, is_installed, is_root, repo_root, run_ok};
 
@@ -81,7 +81,7 @@ async fn upgrade_with_running_task(lab: Lab, first: String, second: String) {
     fs::write(host.path("web.nomad.hcl"), format!("job \"web\" {{\n{group}\n}}\n")).unwrap();
     host.sh("rpm -i --nodeps /lab/own/first.rpm && cp /lab/own/site.hcl /etc/nomad.d && systemctl start nomadd").await;
     let until_succeeds = async |line: &str| {
-        until(line, || async {
+        wait_until(line, || async {
             let output = host.run(&["sh", "-c", line]).await;
             if output.code == 0 { Ok(output.stdout) } else { Err((output, host.agent_log().await)) }
         })

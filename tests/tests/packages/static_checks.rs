@@ -28,7 +28,7 @@ fn package_scripts_pass_syntax_checks_and_shellcheck() {
     }
     if is_installed("shellcheck") {
         run_ok(Command::new("shellcheck").args(scripts.iter().chain(&helpers)));
-        // The steps that the virtual machine runs (`machine.rs`).
+        // The steps that the virtual machine runs (`vm.rs`).
         let steps = repo_root().join("tests/debian");
         run_ok(Command::new("sh").current_dir(steps).args(["-c", "shellcheck -s bash run lib.sh [1-9]/*.sh"]));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nomadd_api::{Client, Request};
 use nomadd_tests::agent::{binary, free_port};
 use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, PowerCut, Vm, VmConfig, api_client};
-use nomadd_tests::wait::{until, until_with_timeout};
+use nomadd_tests::wait::{until_with_timeout, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -155,7 +155,8 @@ impl Server {
             CutTiming::Immediate => self.disk.cut_power(seed),
             CutTiming::AtFlush => self.disk.cut_power_at_flush(seed),
         }
-        let cut = until("the power of the disk is cut", async || self.disk.last_power_cut().ok_or("not yet")).await;
+        let cut =
+            wait_until("the power of the disk is cut", async || self.disk.last_power_cut().ok_or("not yet")).await;
         self.machine.take().unwrap().kill();
         cut
     }

@@ -4,7 +4,7 @@ mod routes;
 
 use nomadd_tests::acl::{ACL_ENABLED, Token};
 use nomadd_tests::cluster::{client, server};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 fn job(id: &str, namespace: &str) -> Value {
@@ -20,7 +20,7 @@ async fn run_in_namespace(agent: &Agent, root: &Token, name: &str) -> Value {
     root.put(agent, "/v1/namespace", &json!({"Name": name})).await;
     root.put(agent, &format!("/v1/var/{name}-var?namespace={name}"), &json!({"Items": {"a": "b"}})).await;
     root.put(agent, "/v1/jobs", &json!({"Job": job(&format!("{name}-job"), name)})).await;
-    until("the task runs", || async {
+    wait_until("the task runs", || async {
         let allocation = root.get(agent, &format!("/v1/allocations?namespace={name}")).await[0].clone();
         if allocation["ClientStatus"] == "running" { Ok(allocation) } else { Err(allocation) }
     })

@@ -41,7 +41,7 @@ async fn acl_commands_match_the_recording() {
     session.replay_with(35, &role, &[]).await;
     let developer = parse_value(&session.replay_with(37, "", &[]).await, "Secret ID");
 
-    let allocation = nomadd_tests::until("the task runs", || async {
+    let allocation = nomadd_tests::wait_until("the task runs", || async {
         let rows = session.ctl(&["job", "allocs", "sleep"], "").await.rows("ID ");
         rows.iter().find(|row| row["Status"] == "running").map(|row| row["ID"].clone()).ok_or(rows)
     })
@@ -150,7 +150,8 @@ async fn login_completes_the_browser_flow_of_a_real_oidc_provider() {
     assert!(installed.status.success(), "{installed:?}");
     let mut node = tokio::process::Command::new("node");
     let _provider = node.args(["provider.mjs", &port]).current_dir(agent.path()).kill_on_drop(true).spawn().unwrap();
-    nomadd_tests::until("the provider listens", || tokio::net::TcpStream::connect(format!("127.0.0.1:{port}"))).await;
+    nomadd_tests::wait_until("the provider listens", || tokio::net::TcpStream::connect(format!("127.0.0.1:{port}")))
+        .await;
 
     let config = serde_json::json!({
         "OIDCDiscoveryURL": format!("http://127.0.0.1:{port}"), "OIDCClientID": "nomad", "OIDCClientSecret": "client-secret",

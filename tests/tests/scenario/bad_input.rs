@@ -27,13 +27,13 @@ async fn connections_over_the_limit_are_rejected_with_a_message() {
         let response = String::from_utf8_lossy(&head[..length]);
         response.starts_with("HTTP/1.1 429") && response.contains("http_max_conns_per_client")
     };
-    nomadd_tests::until("all but three are rejected", || async {
+    nomadd_tests::wait_until("all but three are rejected", || async {
         let count = connections.iter().filter(is_rejected).count();
         if count >= 27 { Ok(()) } else { Err(count) }
     })
     .await;
     drop(connections);
-    nomadd_tests::until("new connections are served again", || async {
+    nomadd_tests::wait_until("new connections are served again", || async {
         let mut stream = TcpStream::connect(("127.0.0.1", agent.port)).unwrap();
         let response = exchange(&mut stream, b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(response) }
@@ -107,7 +107,7 @@ async fn fs_api_rejects_escaping_symlinks_and_fifos() {
         })
         .await;
     let id = allocations[0]["ID"].as_str().unwrap();
-    nomadd_tests::until("the task has created the files", || async {
+    nomadd_tests::wait_until("the task has created the files", || async {
         let listed = agent.ctl(&["alloc", "fs", id, "alloc/"]).await;
         if listed.stdout.contains("done") { Ok(()) } else { Err(listed) }
     })

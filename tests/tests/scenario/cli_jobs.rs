@@ -6,7 +6,7 @@ pub mod transcript;
 use std::io::{BufRead as _, Write as _};
 
 use nomadd_tests::ctl::parse_value;
-use nomadd_tests::{Agent, cluster, until};
+use nomadd_tests::{Agent, cluster, wait_until};
 use transcript::Session;
 
 const STATUS_KEYS: &[&str] = &["Status", "Description"];
@@ -14,7 +14,7 @@ const CLIENT_STATUS_KEYS: &[&str] =
     &["Client Status", "Client Description", "Desired Status", "Task \"", "Total Restarts"];
 
 async fn until_deployment(agent: &Agent, job: &str, version: u64) -> String {
-    until("the version has a deployment", || async {
+    wait_until("the version has a deployment", || async {
         let latest = agent.get(&format!("/v1/job/{job}/deployment")).await;
         if latest["JobVersion"] == version { Ok(latest["ID"].as_str().unwrap().to_owned()) } else { Err(latest) }
     })
@@ -23,7 +23,7 @@ async fn until_deployment(agent: &Agent, job: &str, version: u64) -> String {
 
 /// The job's first allocation, once it has the status.
 async fn until_first_allocation(agent: &Agent, job: &str, status: &str) -> String {
-    until(&format!("an allocation of {job} is {status}"), || async {
+    wait_until(&format!("an allocation of {job} is {status}"), || async {
         let allocations = agent.get(&format!("/v1/job/{job}/allocations")).await;
         let first = allocations.as_array().into_iter().flatten().min_by_key(|stub| stub["CreateIndex"].as_u64());
         let id =
@@ -34,7 +34,7 @@ async fn until_first_allocation(agent: &Agent, job: &str, status: &str) -> Strin
 }
 
 async fn until_events(agent: &Agent, id: &str, expected_events: &[&str]) {
-    until(&format!("the allocation has the events {expected_events:?}"), || async {
+    wait_until(&format!("the allocation has the events {expected_events:?}"), || async {
         let status = agent.ctl(&["alloc", "status", id]).await.expect_ok();
         if expected_events.iter().all(|event| status.contains(event)) { Ok(()) } else { Err(status) }
     })
@@ -67,7 +67,7 @@ async fn rolling_updates_match_the_recording() {
 
     session.replay(&[20]).await;
     let paused = until_deployment(&agent, "roll", 5).await;
-    until("the canary is healthy", || async {
+    wait_until("the canary is healthy", || async {
         let status = agent.get(&format!("/v1/deployment/{paused}")).await;
         if status["TaskGroups"]["api"]["HealthyAllocs"] == 1 { Ok(()) } else { Err(status) }
     })

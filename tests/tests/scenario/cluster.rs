@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_tests::agent::free_port;
 use nomadd_tests::cluster::{ExtraConfig, client, server, tls_config, try_get};
 use nomadd_tests::ctl::{ctl, parse_table};
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 use serde_json::Value;
 
 const SPREAD_JOB: &str = r#"job "spread" {
@@ -40,7 +40,7 @@ async fn running_allocations(agent: &Agent, job: &str) -> Result<Vec<(String, St
 
 /// Waits until `count` allocations of a job run, and returns their IDs and nodes, sorted.
 pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(String, String)> {
-    until("the allocations run", || async {
+    wait_until("the allocations run", || async {
         let found = running_allocations(agent, job).await?;
         if found.len() == count { Ok(found) } else { Err(format!("{found:?}")) }
     })
@@ -49,7 +49,7 @@ pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(Strin
 
 /// Waits until an agent reports this many voters.
 pub async fn until_voters(agent: &Agent, voters: usize) {
-    until("the expected number of servers are voters", || async {
+    wait_until("the expected number of servers are voters", || async {
         let found = try_get(agent, "/v1/operator/raft/configuration").await?;
         let count = found["Servers"].as_array().into_iter().flatten().filter(|server| server["Voter"] == true).count();
         if count == voters { Ok(()) } else { Err(found.to_string()) }
@@ -59,7 +59,7 @@ pub async fn until_voters(agent: &Agent, voters: usize) {
 
 /// Waits until an agent shows `count` live servers with one leader. Each server learns of the others independently.
 pub async fn until_members(agent: &Agent, count: usize) {
-    until("all servers are shown", || async {
+    wait_until("all servers are shown", || async {
         let output = agent.ctl(&["server", "members"]).await;
         let members = output.rows("Name");
         let alive = members.iter().filter(|row| row["Status"] == "alive").count();
@@ -71,7 +71,7 @@ pub async fn until_members(agent: &Agent, count: usize) {
 
 /// Runs `server join`, retrying on timeouts, and returns its output.
 pub async fn join_with_retry(server: &Agent, target: &Agent) -> String {
-    until("the server joins", || async {
+    wait_until("the server joins", || async {
         let output = server.ctl(&["server", "join", &target.serf_address()]).await;
         if output.code == 0 { Ok(output.stdout) } else { Err(output) }
     })
@@ -80,7 +80,7 @@ pub async fn join_with_retry(server: &Agent, target: &Agent) -> String {
 
 /// Waits until a join between two servers fails with this message.
 async fn until_join_fails(server: &Agent, target: &Agent, message: &str) {
-    until("the join is rejected", || async {
+    wait_until("the join is rejected", || async {
         let output = server.ctl(&["server", "join", &target.serf_address()]).await;
         if output.code == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
     })
@@ -110,7 +110,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let (id, _) = before.iter().find(|(_, node)| node == "c1").unwrap();
     for agent in cluster.servers.iter().chain(&cluster.clients) {
         // A client reports a running task shortly before its tunnel to the servers is open.
-        until("the log is read", || async {
+        wait_until("the log is read", || async {
             let logs = agent.ctl(&["alloc", "logs", id, "t"]).await;
             if logs.stdout.contains("hello from spread.g[") { Ok(()) } else { Err(logs) }
         })
@@ -127,7 +127,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
 
     // Every server has the root key by now, so the next leader does not need to create one.
     let keys = try_get(second_client, "/.well-known/jwks.json").await.unwrap();
-    until("the root key is replicated to the other servers", || async {
+    wait_until("the root key is replicated to the other servers", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
         let replicated = logs.iter().filter(|log| log.contains("replicated root keys from another server")).count();
         if replicated >= 2 { Ok(()) } else { Err(logs) }
@@ -139,7 +139,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let follower = &cluster.servers[(leader + 1) % 3];
     let second_job = SPREAD_JOB.replace("\"spread\"", "\"after\"").replace("count = 4", "count = 2");
     follower.write_file("after.nomad.hcl", &second_job);
-    until("a follower accepts a write", || async {
+    wait_until("a follower accepts a write", || async {
         let submitted = follower.ctl(&["job", "run", "-detach", "after.nomad.hcl"]).await;
         if submitted.code == 0 { Ok(()) } else { Err(submitted.stderr) }
     })
@@ -150,7 +150,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     assert_ne!(new_leader, leader);
     assert_eq!(try_get(second_client, "/.well-known/jwks.json").await.unwrap(), keys);
     let follower = (0..3).find(|index| *index != new_leader && *index != leader).unwrap();
-    until("the dead server shows as failed", || async {
+    wait_until("the dead server shows as failed", || async {
         let members = parse_table(&cluster.servers[follower].ctl(&["server", "members"]).await.expect_ok(), "Name");
         let name = format!("s{}.global", leader + 1);
         let row = members.iter().find(|row| row["Name"] == name);
@@ -204,7 +204,7 @@ async fn cluster_recovers_after_all_servers_change_address() {
     cluster.leader().await;
     let mut new_addresses: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
     new_addresses.sort();
-    until("the peer list has the new addresses", || async {
+    wait_until("the peer list has the new addresses", || async {
         let peers = try_get(&cluster.servers[0], "/v1/status/peers").await?;
         let mut peers: Vec<_> = peers.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         peers.sort_unstable();
@@ -231,7 +231,7 @@ async fn client_on_a_server_that_lost_its_log_uses_the_other_servers() {
     server.kill();
     std::fs::remove_dir_all(server.path().join("data/server/raft/log")).unwrap();
     server.restart().await;
-    until("the server logs that its disk was lost", || async {
+    wait_until("the server logs that its disk was lost", || async {
         if server.log().contains("its disk was lost") { Ok(()) } else { Err(server.log()) }
     })
     .await;
@@ -262,7 +262,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     // Leadership is transferred on request; an election may intervene.
     let next = (cluster.leader().await + 1) % 3;
     let address = cluster.servers[next].rpc_address();
-    until("the leadership is transferred", || async {
+    wait_until("the leadership is transferred", || async {
         let leader = &cluster.servers[cluster.leader().await];
         let transfer = leader.ctl(&["operator", "raft", "transfer-leadership", "-peer-address", &address]).await;
         let is_transferred = transfer.stdout.contains("Transferred leadership") && cluster.leader().await == next;
@@ -282,7 +282,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     cluster.leader().await;
     until_voters(&cluster.servers[remaining], 2).await;
     let left_name = format!("s{}.global", next + 1);
-    until("the server shows as left", || async {
+    wait_until("the server shows as left", || async {
         let members = parse_table(&cluster.servers[remaining].ctl(&["server", "members"]).await.expect_ok(), "Name");
         let is_left = members.iter().any(|row| row["Name"] == left_name && row["Status"] == "left");
         if is_left { Ok(()) } else { Err(members) }
@@ -293,7 +293,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     assert_eq!(members.len(), 2, "{members:?}");
     // It is removed from Raft only, so autopilot adds it again. Retry, since an election may make it the leader, which
     // cannot be removed.
-    let (leader, follower) = until("a peer is removed", || async {
+    let (leader, follower) = wait_until("a peer is removed", || async {
         let leader = cluster.leader().await;
         let follower = (0..3).find(|index| *index != next && *index != leader).unwrap();
         let address = cluster.servers[follower].rpc_address();
@@ -311,7 +311,7 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     let put =
         Request::put("/v1/operator/autopilot/configuration").json(&serde_json::json!({ "MinQuorum": 0 })).unwrap();
     let api = cluster.servers[remaining].api();
-    assert!(until("MinQuorum is reset", || api.call::<bool>(put.clone())).await.value);
+    assert!(wait_until("MinQuorum is reset", || api.call::<bool>(put.clone())).await.value);
     // Shrinking from two voters to one needs both, so the server exits only after that change.
     assert_eq!(cluster.servers[follower].interrupt(), Some(0));
     until_voters(&cluster.servers[leader], 1).await;
@@ -366,7 +366,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     // A client without a certificate logs the missing setting, and its node is not registered.
     let mut outsider = client("stranger", &cluster.servers);
     outsider.restart().await;
-    until("the client logs the missing TLS setting", || async {
+    wait_until("the client logs the missing TLS setting", || async {
         let log = outsider.log();
         if log.contains("it accepts only TLS connections: set tls { rpc = true }") { Ok(()) } else { Err(log) }
     })
@@ -386,13 +386,13 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     let new_key = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.expect_ok();
     for (operation, key) in [("install", &new_key), ("use", &new_key), ("remove", &key)] {
         // A slow server fails the operation, which can be retried.
-        until(operation, || async {
+        wait_until(operation, || async {
             let output = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
             if output.code == 0 { Ok(()) } else { Err(output) }
         })
         .await;
     }
-    until("all servers have only the new key", || async {
+    wait_until("all servers have only the new key", || async {
         let keys = cluster.servers[2].ctl(&["operator", "gossip", "keyring", "list"]).await;
         let is_changed = keys.stdout.contains(new_key.trim()) && !keys.stdout.contains(key.trim());
         if is_changed { Ok(()) } else { Err(keys) }
@@ -408,7 +408,7 @@ async fn stale_reads_report_last_contact() {
     let query_meta =
         async |agent: &Agent, path: &str| agent.api().bytes(Request::get(path)).await.map(|response| response.meta);
     for (index, server) in cluster.servers.iter().enumerate() {
-        until("the query metadata shows a known leader", || async {
+        wait_until("the query metadata shows a known leader", || async {
             let is_leader = cluster.leader().await == index;
             let fresh = query_meta(server, "/v1/jobs").await.map_err(|error| error.to_string())?;
             let stale = query_meta(server, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
@@ -425,7 +425,7 @@ async fn stale_reads_report_last_contact() {
         cluster.servers[index].kill();
     }
     for agent in [&cluster.servers[survivor], &cluster.clients[0]] {
-        until("the query metadata shows a stale response", || async {
+        wait_until("the query metadata shows a stale response", || async {
             let stale = query_meta(agent, "/v1/jobs?stale").await.map_err(|error| error.to_string())?;
             if !stale.known_leader && stale.last_contact >= 3000 { Ok(()) } else { Err(format!("{stale:?}")) }
         })
@@ -456,7 +456,7 @@ async fn incompatible_servers_log_why_they_cannot_form_a_cluster() {
         agent
     };
     let until_logged = async |agents: [&Agent; 2], message: &str| {
-        until(message, || async {
+        wait_until(message, || async {
             let logs = agents.map(Agent::log);
             if logs.iter().any(|log| log.contains(message)) { Ok(()) } else { Err(logs) }
         })

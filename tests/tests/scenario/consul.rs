@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nomadd_tests::agent::{DURABLE_CONFIG, free_port};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -52,7 +52,7 @@ async fn start(configuration: &str, discovery: &str) -> (Agent, String) {
     );
     let mut agent = Agent::prepare(&[], &text);
     agent.spawn();
-    until("the agent has a leader", || async {
+    wait_until("the agent has a leader", || async {
         TcpStream::connect(agent.address().trim_start_matches("http://")).await.map_err(|_| agent.log())?;
         let leader = agent.get("/v1/status/leader").await;
         if leader == "" { Err(agent.log()) } else { Ok(()) }
@@ -104,7 +104,7 @@ async fn without_acls_writes_are_opt_in_and_reads_block_until_a_change() {
 async fn with_acls_the_api_serves_only_what_a_token_allows() {
     let (agent, api) = start(&format!("{DURABLE_CONFIG}acl {{\n  enabled = true\n}}\n"), "").await;
     let nomad_api = agent.address();
-    let root = until("ACLs are bootstrapped", || async {
+    let root = wait_until("ACLs are bootstrapped", || async {
         let reply = send(&nomad_api, "POST /v1/acl/bootstrap", "", "").await;
         if reply.status == 200 { Ok(reply.json()["SecretID"].as_str().unwrap().to_owned()) } else { Err(reply) }
     })
@@ -140,14 +140,14 @@ async fn with_acls_the_api_serves_only_what_a_token_allows() {
 
     let file = agent.write_file("web.hcl", SERVICE);
     agent.ctl_with_retry(&["job", "run", "-detach", "-token", &root, file.to_str().unwrap()]).await;
-    until("the service is listed", || async {
+    wait_until("the service is listed", || async {
         let reply = send(&api, "GET /v1/health/service/web", &team_token, "").await;
         if reply.json()[0]["Service"]["Service"] == "web" { Ok(()) } else { Err(reply) }
     })
     .await;
     assert_eq!(send(&api, "GET /v1/health/service/web", &other_token, "").await.json(), json!([]));
     assert_eq!(send(&nomad_api, &format!("DELETE /v1/acl/token/{accessor}"), &root, "").await.status, 200);
-    until("the deleted token is refused", || async {
+    wait_until("the deleted token is refused", || async {
         let reply = send(&api, "GET /v1/health/service/web", &team_token, "").await;
         if reply.status == 403 { Ok(()) } else { Err(reply) }
     })

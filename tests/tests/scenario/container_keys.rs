@@ -2,7 +2,7 @@
 //! check).
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::json;
 
 use super::containers::{run_for_output, run_job, skip_without_docker, task_events, to_docker_job, until_status};
@@ -120,7 +120,7 @@ async fn image_stop_signal_and_healthcheck_are_honoured() {
     let mut ids = Vec::new();
     for name in ["image", "job"] {
         let id = until_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
-        until("the task has set its traps", || async {
+        wait_until("the task has set its traps", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
             if logs.stdout.contains("up") { Ok(()) } else { Err(logs) }
         })
@@ -129,7 +129,7 @@ async fn image_stop_signal_and_healthcheck_are_honoured() {
     }
     let until_event_text = |text: &'static str| {
         let agent = &agent;
-        until(text, move || async move {
+        wait_until(text, move || async move {
             let events = task_events(&agent.allocations("image").await[0]);
             if events.contains(text) { Ok(()) } else { Err(events) }
         })
@@ -142,7 +142,7 @@ async fn image_stop_signal_and_healthcheck_are_honoured() {
     agent.kill();
     agent.restart().await;
     agent.wait_until_node_ready().await;
-    until("the restarted agent also reports the container as unhealthy", || async {
+    wait_until("the restarted agent also reports the container as unhealthy", || async {
         let events = task_events(&agent.allocations("image").await[0]);
         if events.matches("Container is unhealthy").count() == 2 { Ok(()) } else { Err(events) }
     })

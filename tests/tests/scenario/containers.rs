@@ -2,7 +2,7 @@
 //! daemon.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
 
 use super::jobs;
@@ -76,7 +76,7 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     let running = until_status(&agent, "web", "running").await;
     let id = running["ID"].as_str().unwrap();
     assert!(task_events(&running).contains("Downloading image"), "{}", task_events(&running));
-    until("the task writes its output", || async {
+    wait_until("the task writes its output", || async {
         let logs = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
         if logs.starts_with("from the image\n/tmp\nimage task /local\n") { Ok(()) } else { Err(logs) }
     })
@@ -205,7 +205,7 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     assert_eq!(output.trim(), "still here");
     agent.ctl(&["job", "stop", "-detach", "lasting"]).await.expect_ok();
     until_status(&agent, "lasting", "complete").await;
-    until("the container's root is removed", || async {
+    wait_until("the container's root is removed", || async {
         let remaining = std::fs::read_dir(&roots).unwrap().count();
         if remaining == 0 { Ok(()) } else { Err(remaining) }
     })
@@ -215,7 +215,7 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     // Garbage collection removes all unused images. An allocation uses its image until the servers know that it is
     // terminal.
     let layers = agent.path().join("data/images/layers");
-    until("the image is removed", || async {
+    wait_until("the image is removed", || async {
         agent.api().bytes(nomadd_api::Request::put("/v1/client/gc")).await.unwrap();
         let remaining = std::fs::read_dir(&layers).unwrap().count();
         if remaining == 0 { Ok(()) } else { Err(remaining) }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use nomadd_tests::agent::{DURABLE_CONFIG, binary};
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, cluster, process, until};
+use nomadd_tests::{Agent, cluster, process, wait_until};
 use serde_json::Value;
 
 use super::containers::{self, run_job};
@@ -53,7 +53,7 @@ impl Provider {
         );
         fs::create_dir_all(agent.path().join("provider/faults")).unwrap();
         run_job(agent, "plugin", &job).await;
-        until("the plugin is healthy", || async {
+        wait_until("the plugin is healthy", || async {
             let plugins = agent.get("/v1/plugins?type=csi").await;
             if plugins[0]["NodesHealthy"] == nodes { Ok(()) } else { Err((plugins, agent.allocations("plugin").await)) }
         })
@@ -75,7 +75,7 @@ impl Provider {
         let count = move || self.calls().iter().filter(|logged| *logged == call).count();
         let before = count();
         self.inject(call, "hang");
-        until(call, move || async move { if count() > before { Ok(()) } else { Err(self.calls()) } })
+        wait_until(call, move || async move { if count() > before { Ok(()) } else { Err(self.calls()) } })
     }
 
     /// The IDs of the allocations that have written to the volume `data`.
@@ -85,7 +85,7 @@ impl Provider {
     }
 
     async fn until_writers(&self, agent: &Agent, job: &str, count: usize) {
-        until("the task has written", || async {
+        wait_until("the task has written", || async {
             if self.writers().len() == count { Ok(()) } else { Err((self.writers(), agent.allocations(job).await)) }
         })
         .await;
@@ -151,7 +151,7 @@ fn writer_job(name: &str, count: u32, volume: &str) -> String {
 
 /// Waits until the volume has no claim, and checks that nothing of it is mounted.
 async fn until_released(agent: &Agent) {
-    until("the claim is released", || async {
+    wait_until("the claim is released", || async {
         let volume = agent.get("/v1/volume/csi/data").await;
         if volume["Claims"].as_array().is_none_or(Vec::is_empty) { Ok(()) } else { Err((volume, agent.log())) }
     })
@@ -204,7 +204,7 @@ async fn a_second_job_waits_until_the_first_has_released_the_volume() {
     run_job(&agent, "first", &writer_job("first", 1, DATA_VOLUME)).await;
     provider.until_writers(&agent, "first", 1).await;
     run_job(&agent, "second", &writer_job("second", 1, DATA_VOLUME)).await;
-    until("`job why` names the claim", || async {
+    wait_until("`job why` names the claim", || async {
         let explanation = agent.ctl(&["job", "why", "second"]).await;
         if explanation.stdout.contains("claim") { Ok(()) } else { Err(explanation) }
     })
@@ -315,7 +315,7 @@ async fn create_block_provisions_a_persistent_volume_per_index() {
     for round in 1..=2 {
         for ((job, volume), directory) in [("csi", csi.as_str()), ("host", host)].into_iter().zip(&directories) {
             run_job(&agent, job, &writer_job(job, 2, volume)).await;
-            until("each allocation has written to its own volume", || async {
+            wait_until("each allocation has written to its own volume", || async {
                 let volumes = fs::read_dir(directory).into_iter().flatten().flatten();
                 let files = volumes.filter_map(|entry| fs::read_to_string(entry.path().join("writers")).ok());
                 let lines: Vec<_> = files.map(|text| text.lines().count()).collect();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nomadd_tests::ctl::ctl;
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 use serde_json::Value;
 
 use super::cluster::until_members;
@@ -63,7 +63,7 @@ async fn a_debug_archive_has_the_diagnostics_and_no_secret() {
     let args = ["operator", "debug", "-duration=2s", "-interval=1s", "-log-level=TRACE", "-token=hunter-token"];
     let args = [&args[..], &["-event-topic=all", "-event-index=1"]].concat();
     // On a slow machine two seconds may pass before the first events arrive.
-    let (printed, directory, archive) = until("the events are captured", || async {
+    let (printed, directory, archive) = wait_until("the events are captured", || async {
         let printed = agent.ctl(&args).await.expect_ok();
         let (directory, archive) = unpack(&agent, &printed);
         let events = std::fs::read_to_string(directory.join("cluster/eventstream.json")).unwrap();
@@ -123,7 +123,7 @@ async fn missing_data_is_listed_and_an_interrupted_capture_is_saved() {
     // Not a dev agent, which has enable_debug on.
     let agent = Agent::durable().await;
     // The client learns a moment later than the servers that its node is registered.
-    until("the agent is healthy", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;
+    wait_until("the agent is healthy", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;
     // A directory instead of an archive; host data is omitted without enable_debug.
     let args = ["operator", "debug", "-duration=1s", "-interval=1s", "-output=out", "-node-id=none"];
     let printed = agent.ctl(&args).await.expect_ok();
@@ -139,7 +139,7 @@ async fn missing_data_is_listed_and_an_interrupted_capture_is_saved() {
 
     let mut long_capture = agent.spawn_ctl("long", &["operator", "debug", "-duration=10m", "-interval=5m"]);
     long_capture.wait_for_output("Capture interval 0000").await;
-    until("the capture has started", || async {
+    wait_until("the capture has started", || async {
         // After one more request the capture has started to write.
         agent.api().call::<Value>(nomadd_api::Request::get("/v1/agent/self")).await.map(drop)
     })
@@ -211,7 +211,7 @@ async fn any_agent_captures_data_from_all_agents_of_the_cluster() {
     // Without a leader the last server returns its stale state.
     cluster.servers[1].kill();
     let survivor = &cluster.servers[0];
-    until("there is no leader", || async {
+    wait_until("there is no leader", || async {
         match survivor.api().call::<Value>(nomadd_api::Request::get("/v1/status/leader")).await {
             Ok(leader) => Err(leader.value),
             Err(_) => Ok(()),

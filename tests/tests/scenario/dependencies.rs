@@ -1,6 +1,6 @@
 //! `depends_on` with the real binaries: between jobs, across a restart, and in dispatched and periodic pipelines.
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 use super::jobs;
@@ -13,7 +13,7 @@ fn depends_on(name: &str, condition: &str) -> String {
 
 /// Waits until a child of a job other than `previous` is dead, and returns its list entry.
 async fn until_dead_child(agent: &Agent, parent: &str, previous: &Value) -> Value {
-    until("a child job is dead", || async {
+    wait_until("a child job is dead", || async {
         let job_list = agent.get("/v1/jobs").await;
         let is_new = |job: &&Value| job["ParentID"] == parent && job["Status"] == "dead" && job["ID"] != previous["ID"];
         job_list.as_array().unwrap().iter().find(is_new).cloned().ok_or_else(|| job_list.to_string())
@@ -99,7 +99,7 @@ async fn a_periodic_pipeline_does_not_overlap_between_its_steps() {
     let groups = group("a", "") + &group("b", &depends_on("a", "complete"));
     agent.write_file("etl.nomad.hcl", &format!("job \"etl\" {{\n  type = \"batch\"\n{periodic}{groups}}}\n"));
     agent.ctl(&["job", "run", "etl.nomad.hcl"]).await.expect_ok();
-    let steps = until("two launches have run", || async {
+    let steps = wait_until("two launches have run", || async {
         let steps = std::fs::read_to_string(&log).unwrap_or_default();
         if steps.lines().count() >= 4 { Ok(steps) } else { Err(steps) }
     })

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::process::Stdio;
 
 use nomadd_tests::agent::binary;
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 
 use super::jobs;
 
@@ -85,7 +85,7 @@ async fn metrics_cover_the_node_jobs_and_tasks() {
         ("nomad.client.uptime", "host"),
     ];
     // A task's usage is omitted if its statistics are late.
-    until("all gauges are reported", || async {
+    wait_until("all gauges are reported", || async {
         let metrics = agent.get("/v1/metrics").await;
         let is_present = |(name, label): &(&str, &str)| {
             let mut items = metrics["Gauges"].as_array().into_iter().flatten();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, unshare};
 use nomadd_tests::agent::DURABLE_CONFIG;
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 use super::containers::{run_job, until_status};
 
@@ -92,7 +92,7 @@ fn sh(script: &str) -> Result<String, String> {
 }
 
 async fn until_prints(script: &str, expected: &str) {
-    until(&format!("`{script}` prints {expected:?}"), || async {
+    wait_until(&format!("`{script}` prints {expected:?}"), || async {
         sh(script).and_then(|text| if text.contains(expected) { Ok(()) } else { Err(text) })
     })
     .await;

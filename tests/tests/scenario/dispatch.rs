@@ -1,7 +1,7 @@
 //! Dispatch over HTTP: what reaches the task, Nomad's errors, and a parent that is also periodic.
 
 use nomadd_api::{ApiError, Request};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use super::jobs;
@@ -73,7 +73,7 @@ async fn dispatching_a_periodic_parent_creates_a_periodic_child() {
     let dispatched = dispatch(&agent, "/v1/job/both/dispatch", json!({})).await.unwrap();
     assert_eq!(dispatched["EvalID"], "");
     let launches_path = format!("/v1/jobs?prefix={}/periodic-", dispatched["DispatchedJobID"].as_str().unwrap());
-    until("a launched job is dead", || async {
+    wait_until("a launched job is dead", || async {
         let launches = agent.get(&launches_path).await;
         if launches[0]["Status"] == "dead" { Ok(()) } else { Err(launches) }
     })

@@ -1,7 +1,7 @@
 //! Config keys of Nomad's docker and podman drivers, as real jobs write them.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 use super::containers::{run_for_output, skip_without_docker, to_docker_job};
 use super::jobs;
@@ -66,7 +66,7 @@ async fn podman_key_syntax_and_volume_mounts_apply_to_the_container() {
     let tun = if std::path::Path::new("/dev/net/tun").exists() { "\ntun" } else { "" };
     assert_eq!(printed.trim(), format!("seed\nshared\n8192\nread-only\nwritten{tun}"));
     let id = agent.allocations("volumes").await[0]["ID"].as_str().unwrap().to_owned();
-    until("the container's file systems are unmounted", || async {
+    wait_until("the container's file systems are unmounted", || async {
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         if mounts.contains(&format!("/mounts/{id}")) { Err(mounts) } else { Ok(()) }
     })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nomadd_tests::agent::binary;
 use nomadd_tests::image::Registry;
 use nomadd_tests::wait::until_with_timeout;
-use nomadd_tests::{Agent, cluster, scenarios, until};
+use nomadd_tests::{Agent, cluster, scenarios, wait_until};
 use serde_json::Value;
 
 const VOLUMES: [&str; 6] = ["es-master-0", "es-master-1", "es-master-2", "es-data-0", "es-data-1", "es-kibana"];
@@ -92,7 +92,7 @@ impl Fixture {
             client.restart().await;
             clients.push(client);
         }
-        until("both nodes are ready", || async {
+        wait_until("both nodes are ready", || async {
             let nodes = server.ctl(&["node", "status"]).await.stdout;
             if nodes.matches(" ready").count() == 2 { Ok(()) } else { Err(nodes) }
         })
@@ -133,7 +133,7 @@ impl Fixture {
             self.storage.path().display(),
         );
         self.run_job("plugin.nomad", &plugin).await;
-        until("the plugin is healthy on both nodes", || async {
+        wait_until("the plugin is healthy on both nodes", || async {
             let plugins = self.server.get("/v1/plugins?type=csi").await;
             if plugins[0]["NodesHealthy"] == 2 && plugins[0]["ControllersHealthy"] == 2 { Ok(()) } else { Err(plugins) }
         })
@@ -157,7 +157,7 @@ impl Fixture {
     /// Purges a job and waits until its allocations are terminal.
     async fn purge(&self, namespace: &str, job: &str) {
         self.server.ctl(&["job", "stop", "-namespace", namespace, "-purge", "-detach", job]).await.expect_ok();
-        until("the job's allocations are terminal", || async {
+        wait_until("the job's allocations are terminal", || async {
             let allocations = self.server.get(&format!("/v1/allocations?namespace={namespace}")).await;
             let is_live = |allocation: &&Value| {
                 allocation["JobID"] == job && matches!(allocation["ClientStatus"].as_str(), Some("running" | "pending"))
@@ -200,7 +200,7 @@ impl Fixture {
     /// Runs the Kibana job and returns what it got from Elasticsearch.
     async fn run_kibana(&self, job: &str) -> String {
         self.run_job("kibana.nomad", job).await;
-        until("Kibana has reached Elasticsearch", || curl(&["127.0.0.1:5601/"])).await
+        wait_until("Kibana has reached Elasticsearch", || curl(&["127.0.0.1:5601/"])).await
     }
 
     /// Stops every job, so that no volume stays mounted below the agents' directories.
@@ -208,7 +208,7 @@ impl Fixture {
         for job in jobs {
             self.purge(namespace, job).await;
         }
-        until("every claim is released", || async {
+        wait_until("every claim is released", || async {
             let volumes = self.server.get("/v1/volumes?type=csi&namespace=*").await;
             let is_free = |volume: &Value| volume["CurrentWriters"] == 0;
             if volumes.as_array().unwrap().iter().all(is_free) { Ok(()) } else { Err(volumes) }
@@ -274,7 +274,7 @@ async fn index_documents(address: &str) {
 }
 
 async fn expect_documents(address: &str) {
-    until("the three documents are found", || async {
+    wait_until("the three documents are found", || async {
         let count = curl(&[&format!("{address}/notes/_count?q=text:kept")]).await?;
         if count.contains(r#""count":3"#) { Ok(()) } else { Err(count) }
     })
@@ -295,7 +295,7 @@ fn scenario_runs_with_a_fake_elasticsearch() {
         fixture.register_volumes(&files.volume).await;
         fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
         // The others are restarted when the first master appears in their template.
-        until("all five nodes have the first master as their seed", || async {
+        wait_until("all five nodes have the first master as their seed", || async {
             let mut seeds = Vec::new();
             for address in fixture.until_five_addresses().await {
                 let configuration = curl(&[&address]).await?;
@@ -319,7 +319,7 @@ fn scenario_runs_with_a_fake_elasticsearch() {
         fixture.purge("elasticsearch", "kibana").await;
         fixture.purge("elasticsearch", "elasticsearch").await;
         fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
-        until("exactly one node has the document", || async {
+        wait_until("exactly one node has the document", || async {
             let mut found = Vec::new();
             for address in fixture.until_five_addresses().await {
                 found.extend(curl(&[&format!("{address}/document")]).await);

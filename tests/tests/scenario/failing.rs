@@ -1,6 +1,6 @@
 //! Failing tasks: the restart policy, and the messages when a task cannot start.
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 use super::jobs;
@@ -65,7 +65,7 @@ async fn a_stop_waits_for_a_graceful_exit_and_kills_after_the_timeout() {
         agent.write_file(&file, &text);
         agent.ctl(&["job", "run", &file]).await.expect_ok();
         let id = agent.allocations(job).await[0]["ID"].as_str().unwrap().to_owned();
-        until("the task has set its trap", || async {
+        wait_until("the task has set its trap", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
             if logs.stdout.contains("up") { Ok(()) } else { Err(logs) }
         })

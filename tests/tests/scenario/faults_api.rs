@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::{Value, json};
 
 const UNKNOWN_ID: &str = "ffffffff-aaaa-bbbb-cccc-dddddddddddd";
@@ -127,7 +127,7 @@ async fn paging_reaches_jobs_whose_ids_do_not_fit_in_a_header() {
 async fn each_request_is_logged_without_its_secrets() {
     let agent = Agent::dev().await;
     get(&agent, "/v1/jobs?prefix=logged&ott=one-time-secret").json();
-    let line = until("the request is logged", || async {
+    let line = wait_until("the request is logged", || async {
         agent.log().lines().find(|line| line.contains("prefix=logged")).map(str::to_owned).ok_or("not yet")
     })
     .await;
@@ -156,7 +156,7 @@ async fn a_development_agent_with_a_data_directory_leaves_no_tasks_or_mounts() {
     until_running(&agent, "sleeper").await;
     assert!(!process::with_environment(directory).is_empty());
     agent.interrupt();
-    until("the task has exited", || async {
+    wait_until("the task has exited", || async {
         let remaining = process::with_environment(directory);
         if remaining.is_empty() { Ok(()) } else { Err(remaining) }
     })

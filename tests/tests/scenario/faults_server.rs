@@ -1,7 +1,7 @@
 //! Server diagnostics with the real binaries: why a cluster has no leader, and the log lines of a node's life cycle.
 
 use nomadd_tests::cluster::{server, try_get};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 use super::cluster::join_with_retry;
 
@@ -16,7 +16,7 @@ fn start_server_in(region: &str, name: &str) -> Agent {
 }
 
 async fn wait_for_log(agent: &Agent, text: &str) {
-    until(text, || async { if agent.log().contains(text) { Ok(()) } else { Err(agent.log()) } }).await;
+    wait_until(text, || async { if agent.log().contains(text) { Ok(()) } else { Err(agent.log()) } }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

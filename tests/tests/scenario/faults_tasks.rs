@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 const HANGING_POSTSTOP: &str = r#"job "j" {
@@ -50,7 +50,7 @@ async fn stop_with_hanging_poststop(agent: &Agent) -> String {
 }
 
 async fn until_complete(agent: &Agent, id: &str) {
-    until("the allocation is complete", || async {
+    wait_until("the allocation is complete", || async {
         let allocation = agent.get(&format!("/v1/allocation/{id}")).await;
         if allocation["ClientStatus"] == "complete" { Ok(()) } else { Err(allocation) }
     })
@@ -90,7 +90,7 @@ async fn a_missing_host_volume_is_logged_and_offered_when_it_appears() {
     assert!(agent.get(&node_path).await["HostVolumes"]["share"].is_null());
     assert!(agent.log().contains("the volume is not offered to jobs"), "{}", agent.log());
     std::fs::create_dir(&path).unwrap();
-    until("the volume is offered", || async {
+    wait_until("the volume is offered", || async {
         let volumes = agent.get(&node_path).await["HostVolumes"].clone();
         if volumes["share"].is_object() { Ok(()) } else { Err(volumes) }
     })
@@ -108,7 +108,7 @@ async fn the_log_has_a_line_for_the_node_and_for_each_start_failure_and_exit() {
     };
     let groups = [group("a", "/bin/true"), group("b", "/bin/false"), group("c", "/no/such/binary")].concat();
     run(&agent, &format!("job \"j\" {{\ntype = \"batch\"\n{groups}}}\n")).await;
-    until("the log has all lines", || async {
+    wait_until("the log has all lines", || async {
         let log = agent.log();
         let lines = ["node registered", "task started", "task exited", "Exit Code: 1", "task failed to start"];
         if lines.iter().all(|line| log.contains(line)) { Ok(()) } else { Err(log) }

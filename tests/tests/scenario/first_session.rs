@@ -1,7 +1,7 @@
 //! A Nomad user's first session, command by command, with Debian's redis-server.
 
 use nomadd_tests::ctl::{parse_table, parse_value};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,12 +60,12 @@ async fn first_session_commands_succeed() {
 
     let ports: Vec<u16> = agent.allocations("example").await.iter().map(allocated_port).collect();
     // They count as healthy as soon as they run, which is before they listen.
-    until("three redis-servers accept connections", || async {
+    wait_until("three redis-servers accept connections", || async {
         if ports.iter().filter(|port| accepts_connections(**port)).count() == 3 { Ok(()) } else { Err(ports.clone()) }
     })
     .await;
     agent.ctl(&["job", "stop", "example"]).await.expect_ok();
-    until("the job is dead", || async {
+    wait_until("the job is dead", || async {
         let status = agent.ctl(&["job", "status", "example"]).await.expect_ok();
         if parse_value(&status, "Status") == "dead (stopped)" && parse_table(&status, "Task Group")[0]["Running"] == "0"
         {

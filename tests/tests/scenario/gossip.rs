@@ -6,7 +6,7 @@ use std::time::Duration;
 use nomadd_api::Request;
 use nomadd_tests::cluster::{Cluster, try_get};
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
-use nomadd_tests::until;
+use nomadd_tests::wait_until;
 use serde_json::Value;
 
 const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
@@ -44,7 +44,7 @@ fn format_rows(list: &Value, fields: &[&str]) -> Vec<String> {
 }
 
 async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
-    until(&format!("{path} of {} has {expected:?}", host.name()), || async {
+    wait_until(&format!("{path} of {} has {expected:?}", host.name()), || async {
         let found = format_rows(&host.get(path).await?, fields);
         if expected.iter().all(|line| found.iter().any(|row| row == line)) { Ok(()) } else { Err(format!("{found:?}")) }
     })
@@ -60,7 +60,7 @@ async fn until_nodes(server: &Host, expected: &[&str]) {
 }
 
 async fn until_voters(server: &Host, count: usize) {
-    until(&format!("there are {count} servers, all voters"), || async {
+    wait_until(&format!("there are {count} servers, all voters"), || async {
         let found = server.get("/v1/operator/raft/configuration").await?;
         let servers = found["Servers"].as_array().cloned().unwrap_or_default();
         if servers.len() == count && servers.iter().all(|entry| entry["Voter"] == true) {
@@ -74,7 +74,7 @@ async fn until_voters(server: &Host, count: usize) {
 
 /// Waits until the server has found observers of this kind for the node.
 async fn until_observed(server: &Host, name: &str, observer_kind: &str) {
-    until(&format!("{name} is observed"), || async {
+    wait_until(&format!("{name} is observed"), || async {
         let nodes = server.get("/v1/nodes").await?;
         let node = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == name).ok_or("not registered")?;
         let id = node["ID"].as_str().unwrap_or("?");
@@ -104,7 +104,7 @@ async fn replace_all_servers(lab: Lab) {
     until_nodes(&old[0], &["c1 ready", "c2 ready"]).await;
     let all_hosts = ["c1 client alive", "c2 client alive", "s1 server alive", "s2 server alive", "s3 server alive"];
     until_hosts(&second, &all_hosts).await;
-    until("both clients have their credentials", || async {
+    wait_until("both clients have their credentials", || async {
         let saved = |client: &Host| std::fs::read_to_string(client.path("data/client/hosts.json")).unwrap_or_default();
         let is_complete = |text: String| text.contains("signature") && !text.contains(KEY);
         if is_complete(saved(&first)) && is_complete(saved(&second)) { Ok(()) } else { Err("not yet") }
@@ -120,7 +120,7 @@ async fn replace_all_servers(lab: Lab) {
     for server in &old {
         let id = server.get("/v1/agent/self").await.unwrap()["member"]["Tags"]["id"].as_str().unwrap().to_owned();
         server.kill_agent("agent");
-        until("the old server is removed", || async {
+        wait_until("the old server is removed", || async {
             let found = new[0].get("/v1/operator/raft/configuration").await?;
             if !found.to_string().contains(&id) {
                 return Ok(());
@@ -235,7 +235,7 @@ async fn agents_on_one_host_gossip_by_default_and_members_lists_only_servers() {
     assert_eq!(format_rows(&members["Members"], &["Name"]), ["s1.global"]);
     assert!(members["Members"][0]["Tags"].get("hosts_addr").is_none());
     let client = &cluster.clients[0];
-    until("the client lists all hosts and has saved its credentials", || async {
+    wait_until("the client lists all hosts and has saved its credentials", || async {
         let saved = std::fs::read(client.path().join("data/client/hosts.json")).map_err(|error| error.to_string())?;
         let saved: Value = serde_json::from_slice(&saved).unwrap();
         let hosts = format_rows(&try_get(client, "/v1/agent/hosts").await?, &["Name", "Role"]);

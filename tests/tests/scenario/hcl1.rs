@@ -1,6 +1,6 @@
 //! Job files in HCL1.
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 const HCL1_JOB: &str = r#"job "old" {
   datacenters = ["dc1"]
@@ -42,7 +42,7 @@ async fn hcl1_job_file_runs() {
         .await;
     assert_eq!(allocations.len(), 1, "the second run of the same file changes nothing");
     let id = allocations[0]["ID"].as_str().unwrap();
-    until("the task has printed its environment", || async {
+    wait_until("the task has printed its environment", || async {
         let logs = agent.ctl(&["alloc", "logs", id]).await;
         let has = |text: &str| logs.stdout.contains(text);
         if has("OLD_KEY=quoted") && has("NOMAD_PORT_http=") { Ok(()) } else { Err(logs) }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nomadd_tests::cluster::try_get;
 use nomadd_tests::hosts::{Host, Network};
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 use serde_json::Value;
 
 use super::cluster::until_voters;
@@ -60,10 +60,10 @@ async fn start_cluster(clients: usize, extra: &str) -> HostCluster {
         agents.push((host, client));
     }
     for (_, client) in &agents {
-        until("the client's API responds", || async { try_get(client, "/v1/agent/self").await }).await;
+        wait_until("the client's API responds", || async { try_get(client, "/v1/agent/self").await }).await;
     }
     let cluster = HostCluster { network, server, clients: agents };
-    until("all nodes are ready", || async {
+    wait_until("all nodes are ready", || async {
         let nodes = try_get(&cluster.server, "/v1/nodes").await?;
         let ready = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == "ready").count();
         if ready == clients { Ok(()) } else { Err(nodes.to_string()) }
@@ -97,16 +97,16 @@ async fn unreachable_host_is_down_within_seconds_and_its_allocations_are_replace
     server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.expect_ok();
     let mut durations = Vec::new();
     for _ in 0..failures {
-        let name = until("the job runs", || allocation_node(server)).await;
+        let name = wait_until("the job runs", || allocation_node(server)).await;
         cluster.network.disconnect(&cluster.clients[client_index(&name)].0);
         let started_at = Instant::now();
-        until("the node is down", || async {
+        wait_until("the node is down", || async {
             let found = node_by_name(server, &name).await?;
             if found["Status"] == "down" { Ok(()) } else { Err(found["Status"].to_string()) }
         })
         .await;
         let time_to_down = started_at.elapsed();
-        until("the replacement runs", || async {
+        wait_until("the replacement runs", || async {
             let current_node = allocation_node(server).await?;
             if current_node == name { Err(current_node) } else { Ok(()) }
         })
@@ -132,12 +132,12 @@ async fn restarting_agent_is_not_marked_down_and_nothing_is_replaced() {
     let mut cluster = start_cluster(2, "heartbeat_grace = \"10m\"").await;
     cluster.server.write_file("one.nomad.hcl", SINGLE_TASK_JOB);
     cluster.server.ctl(&["job", "run", "-detach", "one.nomad.hcl"]).await.expect_ok();
-    let name = until("the job runs", || allocation_node(&cluster.server)).await;
+    let name = wait_until("the job runs", || allocation_node(&cluster.server)).await;
     let index = client_index(&name);
     // Kill the agent, and restart it only after an unreachable node would have been marked down.
     cluster.clients[index].1.kill();
     let killed_at = Instant::now();
-    until("an unreachable node would be down", || async {
+    wait_until("an unreachable node would be down", || async {
         let found = node_by_name(&cluster.server, &name).await?;
         assert_eq!(found["Status"], "ready", "its host is alive");
         let elapsed = killed_at.elapsed();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use nomadd_tests::{Agent, ctl, until};
+use nomadd_tests::{Agent, ctl, wait_until};
 
 use super::jobs;
 
@@ -35,7 +35,7 @@ async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
     agent.ctl(&["job", "stop", "-purge", "user"]).await.expect_ok();
     agent.ctl(&["volume", "delete", "-type", "host", "dat"]).await.expect_code(1);
     assert!(file.exists(), "neither a purge nor a name prefix deletes data");
-    until("the unused volume is deleted", || async {
+    wait_until("the unused volume is deleted", || async {
         let deleted = agent.ctl(&delete).await;
         if deleted.code == 0 { Ok(()) } else { Err(deleted) }
     })
@@ -53,7 +53,7 @@ async fn deleting_a_registered_volume_keeps_its_directory() {
         format!("type = \"host\"\nname = \"existing\"\nnode_id = {node}\nhost_path = {directory:?}\n{CAPABILITY}");
     agent.write_file("existing.hcl", &spec);
     agent.ctl(&["volume", "register", "existing.hcl"]).await.expect_ok();
-    until("the node reports the volume", || async {
+    wait_until("the node reports the volume", || async {
         let text = status(&agent, "existing").await;
         if ctl::parse_value(&text, "State") == "ready" { Ok(()) } else { Err(text) }
     })

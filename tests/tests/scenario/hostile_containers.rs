@@ -2,7 +2,7 @@
 //! keeps running. The image helper's tests cover hostile registries and layers in more depth.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
 
 use super::containers::{run_job, skip_without_docker, task_events, to_docker_job, until_status};
@@ -26,7 +26,7 @@ fn leftovers(agent: &Agent, alloc_id: &str) -> String {
 
 async fn until_clean(agent: &Agent, allocation: &Value) {
     let id = allocation["ID"].as_str().unwrap();
-    until("the allocation leaves nothing on the host", || async {
+    wait_until("the allocation leaves nothing on the host", || async {
         let leaked = leftovers(agent, id);
         if leaked.is_empty() { Ok(()) } else { Err(leaked) }
     })
@@ -140,7 +140,7 @@ async fn second_job_with_the_same_static_port_is_blocked_with_the_reason() {
             until_status(&agent, name, "running").await;
         }
     }
-    until("the second job's port collision is reported", || async {
+    wait_until("the second job's port collision is reported", || async {
         let explanation = agent.ctl(&["job", "why", "second"]).await;
         let status = agent.ctl(&["job", "status", "second"]).await;
         let reported =

@@ -1,7 +1,7 @@
 //! An HTTPS-only agent with certificates from `nomadctl tls`: valid clients, and the errors that others get.
 
 use nomadd_tests::ctl::{CommandOutput, ctl};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_agent_requires_valid_certificates_and_reloads_them() {
@@ -28,7 +28,7 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
         ctl(address, &args, agent.path()).await
     };
     let tls_flags = ["-ca-cert", &ca, "-client-cert", &cert, "-client-key", &key];
-    until("the agent responds over HTTPS", || async {
+    wait_until("the agent responds over HTTPS", || async {
         let output = run_ctl(&address, &["node", "status", "-t", "{{range .}}{{.Status}}{{end}}"], &tls_flags).await;
         if output.code == 0 && output.stdout.contains("ready") { Ok(()) } else { Err((output, agent.log())) }
     })
@@ -102,7 +102,7 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
         std::fs::remove_file(directory.path().join(file)).unwrap();
     }
     agent.reload();
-    until("the agent logs that it keeps the old certificates", || async {
+    wait_until("the agent logs that it keeps the old certificates", || async {
         let log = agent.log();
         if log.contains("cannot reload the certificates; keeping the old ones") { Ok(()) } else { Err(log) }
     })
@@ -112,7 +112,7 @@ async fn https_agent_requires_valid_certificates_and_reloads_them() {
         ctl("http://127.0.0.1:9", args, directory.path()).await.expect_ok();
     }
     agent.reload();
-    until("the agent presents the new certificates", || async {
+    wait_until("the agent presents the new certificates", || async {
         let output = run_ctl(&address, &["server", "members"], &["-ca-cert", &ca]).await;
         if output.stderr.contains("certificate required") { Ok(()) } else { Err(output) }
     })

@@ -3,7 +3,7 @@
 pub mod support;
 
 use base64::Engine as _;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use self::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_event, until_file};
@@ -79,7 +79,7 @@ async fn enabling_acls_denies_template_reads_without_restarting_tasks() {
     let address = agent.address();
     let put = async |token: &str, path: &str, body: &str| {
         let (header, url) = (format!("X-Nomad-Token: {token}"), format!("{address}/v1/{path}"));
-        until(path, || async {
+        wait_until(path, || async {
             let (status, body) = curl(&["-X", "PUT", "-H", &header, "--data-binary", body, &url]).await;
             if status == 200 { Ok(body) } else { Err(body) }
         })
@@ -107,7 +107,7 @@ async fn enabling_acls_denies_template_reads_without_restarting_tasks() {
     put(root, "var/nomad/jobs/app", &items("two")).await;
     until_file(&agent, &allocation, "local/own", |text| text == "two").await;
     let (header, url) = (format!("X-Nomad-Token: {root}"), format!("{address}/v1/job/app/allocations"));
-    until("an event names the permission", || async {
+    wait_until("an event names the permission", || async {
         let (_, body) = curl(&["-H", &header, &url]).await;
         if body.contains("permission to read the variable shared@default") { Ok(()) } else { Err(body) }
     })

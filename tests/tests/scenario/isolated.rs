@@ -1,6 +1,6 @@
 //! The exec driver: its private root, what tasks may do there, and the allocation commands.
 
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
 
 use super::jobs;
@@ -81,8 +81,10 @@ async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
     }
     assert!(users[0] != users[1] && users.iter().all(|user| (61_184..=65_519).contains(user)), "{users:?}");
     let is_reserved = |user: &u32| std::path::Path::new(&format!("/run/systemd/dynamic-uid/{user}")).exists();
-    until("the user IDs are released", || async { if users.iter().any(is_reserved) { Err(&users) } else { Ok(()) } })
-        .await;
+    wait_until("the user IDs are released", || async {
+        if users.iter().any(is_reserved) { Err(&users) } else { Ok(()) }
+    })
+    .await;
 
     // Invalid settings are reported at registration.
     for (extra, expected) in [
@@ -163,7 +165,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
     agent.ctl(&["job", "run", "stays.nomad.hcl"]).await.expect_ok();
     let id = agent.allocations("stays").await[0]["ID"].as_str().unwrap().to_owned();
     let directory = agent.path().join("data/alloc").join(&id).join("t/local");
-    until("the task has written its PID", || async {
+    wait_until("the task has written its PID", || async {
         match std::fs::read_to_string(directory.join("pid")) {
             Ok(text) if text.trim() == "1" => Ok(()),
             other => Err(format!("{other:?}")),
@@ -175,7 +177,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
     agent.restart().await;
     agent.wait_until_node_ready().await;
     let exec_args = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", &id, "/bin/sh", "-c", script];
-    until("the task is adopted", || async {
+    wait_until("the task is adopted", || async {
         let result =
             agent.ctl(&exec_args("id -un; ls -d /root 2>/dev/null; cat /local/pid; echo $NOMAD_TASK_DIR")).await;
         if result.code == 0 && result.stdout == "nobody\n1\n/local\n" { Ok(()) } else { Err(result) }
@@ -183,7 +185,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
     .await;
     agent.ctl(&exec_args("exit 9")).await.expect_code(9);
     agent.ctl(&["alloc", "signal", "-s", "SIGUSR1", &id]).await.expect_ok();
-    until("the signal has arrived", || async {
+    wait_until("the signal has arrived", || async {
         let text = agent.ctl(&["alloc", "logs", &id]).await.stdout;
         if text.contains("signalled") { Ok(()) } else { Err(text) }
     })
@@ -198,7 +200,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
         })
         .await;
     agent.ctl(&["job", "stop", "-purge", "stays"]).await.expect_ok();
-    until("all of the task's processes have exited", || async {
+    wait_until("all of the task's processes have exited", || async {
         if process::with_environment(&id).is_empty() { Ok(()) } else { Err(process::with_environment(&id)) }
     })
     .await;
@@ -264,7 +266,7 @@ async fn nginx_serves_from_a_private_root() {
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     let allocations = agent.allocations("web").await;
     let port = &allocations[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
-    until("nginx responds", || async {
+    wait_until("nginx responds", || async {
         let url = format!("http://127.0.0.1:{port}/");
         let curl_output = std::process::Command::new("curl").args(["-sSf", &url]).output().unwrap();
         let body = String::from_utf8_lossy(&curl_output.stdout).into_owned();
@@ -276,7 +278,7 @@ async fn nginx_serves_from_a_private_root() {
     })
     .await;
     // The request is logged after the response.
-    until("the request is logged", || async {
+    wait_until("the request is logged", || async {
         let logs = agent.ctl(&["alloc", "logs", "-job", "web"]).await;
         if logs.stdout.contains("\"GET / HTTP/1.1\" 200") { Ok(()) } else { Err(logs) }
     })

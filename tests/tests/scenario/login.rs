@@ -7,7 +7,7 @@ use nomadd_api::{ApiError, Request};
 use nomadd_tests::agent::free_port;
 use nomadd_tests::cluster::{server, tls_config, try_get};
 use nomadd_tests::ctl::ctl;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -34,7 +34,7 @@ async fn post(agent: &Agent, token: &str, path: &str, body: Value) -> Result<Val
 
 /// Bootstraps, and writes the policy `reader` and the role `ops` that has it.
 async fn bootstrap_acls(agent: &Agent) {
-    until("ACLs are bootstrapped", || post(agent, "", "bootstrap", json!({"BootstrapSecret": ROOT_TOKEN}))).await;
+    wait_until("ACLs are bootstrapped", || post(agent, "", "bootstrap", json!({"BootstrapSecret": ROOT_TOKEN}))).await;
     let policy = json!({"Name": "reader", "Rules": "namespace \"default\" { policy = \"read\" }"});
     post(agent, ROOT_TOKEN, "policy/reader", policy).await.unwrap();
     post(agent, ROOT_TOKEN, "role", json!({"Name": "ops", "Policies": [{"Name": "reader"}]})).await.unwrap();
@@ -55,7 +55,7 @@ async fn a_workload_identity_signs_in_through_the_jwks_and_a_binding_rule() {
     let script = format!("cp secrets/nomad_sso.jwt {0}.new; mv {0}.new {0}", jwt_path.display());
     agent.write_file("ops.nomad.hcl", &jobs::batch("ops", 1, &script).replacen("driver ", identity, 1));
     agent.ctl(&["job", "run", "-detach", "-token", ROOT_TOKEN, "ops.nomad.hcl"]).await.expect_ok();
-    let jwt = until("the task has its identity", || async { std::fs::read_to_string(&jwt_path) }).await;
+    let jwt = wait_until("the task has its identity", || async { std::fs::read_to_string(&jwt_path) }).await;
 
     let method = |audience: &str| {
         let config = json!({
@@ -120,7 +120,7 @@ async fn a_user_signs_in_at_a_real_oidc_provider() {
         )
     };
     assert_eq!(auth_url(&format!("{issuer}/elsewhere")).await.unwrap_err().0, 400);
-    let url = until("the provider responds", || auth_url(&redirect)).await;
+    let url = wait_until("the provider responds", || auth_url(&redirect)).await;
     let browser = ["--silent", "--location", "--noproxy", "*", "--cookie", "", url["AuthURL"].as_str().unwrap()];
     let page = Command::new("curl").args(browser).output().await.unwrap();
     let query: Value = serde_json::from_slice(&page.stdout).unwrap_or_else(|_| panic!("{page:?}"));
@@ -160,14 +160,14 @@ async fn region_replicates_global_tokens_and_forwards_their_writes() {
         start_region_server("east", certificates.path()).await,
     );
     bootstrap_acls(&west).await;
-    until("the regions know each other", || async {
+    wait_until("the regions know each other", || async {
         let join = Request::put("/v1/agent/join").query("address", east.serf_address());
         send(&west, ROOT_TOKEN, join).await.map_err(|(_, message)| message)?;
         let regions = try_get(&east, "/v1/regions").await?;
         if regions == json!(["east", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })
     .await;
-    until("the role is replicated", || send(&east, ROOT_TOKEN, Request::get("/v1/acl/role/name/ops"))).await;
+    wait_until("the role is replicated", || send(&east, ROOT_TOKEN, Request::get("/v1/acl/role/name/ops"))).await;
     let create = |global: bool| {
         post(&east, ROOT_TOKEN, "token", json!({"Type": "client", "Roles": [{"Name": "ops"}], "Global": global}))
     };
@@ -177,11 +177,11 @@ async fn region_replicates_global_tokens_and_forwards_their_writes() {
     };
     assert_is_reader(&west, &global).await;
     assert_eq!(list_jobs(&west, &local).await.unwrap_err().0, 403);
-    until("the global token is replicated", || list_jobs(&east, &global)).await;
+    wait_until("the global token is replicated", || list_jobs(&east, &global)).await;
 
     let path = format!("/v1/acl/token/{}", global["AccessorID"].as_str().unwrap());
     send(&east, ROOT_TOKEN, Request::delete(path)).await.unwrap();
-    until("the token's deletion is replicated", || async {
+    wait_until("the token's deletion is replicated", || async {
         list_jobs(&east, &global).await.err().filter(|(status, _)| *status == 403).ok_or(())
     })
     .await;

@@ -1,7 +1,7 @@
 //! The qemu driver, with a one-sector guest that prints a greeting on its serial port, and with a Linux guest.
 
 use nomadd_tests::vm::{Initrd, Kernel};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 /// A disk whose boot sector writes a greeting to the first serial port and halts.
@@ -64,14 +64,14 @@ async fn vm_boots_its_image_forwards_ports_and_honours_graceful_shutdown() {
             |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");
         let allocations = agent.wait_for_allocations(name, "the task runs", is_running).await;
         let id = allocations[0]["ID"].as_str().unwrap().to_owned();
-        until("the guest prints its greeting", || async {
+        wait_until("the guest prints its greeting", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
             if logs.stdout.contains("the guest is up") { Ok(()) } else { Err(logs) }
         })
         .await;
         let port = &allocations[0]["AllocatedResources"]["Shared"]["Ports"][0]["Value"];
         let address = format!("127.0.0.1:{port}");
-        until("the host port is forwarded to the guest", || async {
+        wait_until("the host port is forwarded to the guest", || async {
             tokio::net::TcpStream::connect(&address).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
@@ -148,7 +148,7 @@ async fn vm_gets_volumes_and_is_shut_down_by_its_guest_agent() {
         |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");
     let id =
         agent.wait_for_allocations("agent", "the task runs", is_running).await[0]["ID"].as_str().unwrap().to_owned();
-    until("the guest's agent listens", || async {
+    wait_until("the guest's agent listens", || async {
         let logs = agent.ctl(&["alloc", "logs", &id]).await;
         let found = logs.stdout.contains("there is a shared folder") && logs.stdout.contains("the agent listens");
         if found { Ok(()) } else { Err(logs) }

@@ -64,7 +64,7 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     assert!(in_use.contains("* namespace \"team-a\" has non-terminal jobs in regions: [global]"), "{in_use}");
     assert!(in_use.contains("* namespace \"team-a\" has non-terminal allocations in regions: [global]"), "{in_use}");
     agent.ctl(&["job", "stop", "-namespace=team-a", "-purge", "svc"]).await.expect_ok();
-    nomadd_tests::wait::until("the namespace can be deleted", || async {
+    nomadd_tests::wait::wait_until("the namespace can be deleted", || async {
         let deleted = agent.ctl(&["namespace", "delete", "team-a"]).await;
         if deleted.code == 0 { Ok(()) } else { Err(deleted.stderr) }
     })

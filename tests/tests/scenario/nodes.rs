@@ -38,7 +38,7 @@ async fn drain_migrates_what_it_can_and_stops_the_rest_at_its_deadline() {
         .wait_for_allocations("web", "one allocation has stopped", |allocations| count_running(allocations) == 1)
         .await;
     assert_eq!(allocations.len(), 2, "{allocations:?}");
-    nomadd_tests::until("the replacement finds no node", || async {
+    nomadd_tests::wait_until("the replacement finds no node", || async {
         let job_status = agent.ctl(&["job", "status", "web"]).await.expect_ok();
         if job_status.contains("Placement Failure") { Ok(()) } else { Err(job_status) }
     })

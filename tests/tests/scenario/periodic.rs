@@ -1,7 +1,7 @@
 //! Periodic jobs with the real binaries: the example, and launches across the loss of the leader.
 
 use nomadd_tests::cluster::try_get;
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 
 use super::jobs;
 
@@ -9,7 +9,7 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cron/dis
 
 /// The IDs of a job's launches, once there are at least `count`.
 async fn until_children(agent: &Agent, parent: &str, count: usize) -> Vec<String> {
-    until("the job has launched", || async {
+    wait_until("the job has launched", || async {
         let launches = try_get(agent, &format!("/v1/jobs?prefix={parent}/periodic-")).await?;
         let ids: Vec<String> =
             launches.as_array().unwrap().iter().map(|job| job["ID"].as_str().unwrap().to_owned()).collect();

@@ -1,6 +1,6 @@
 //! The messages when a job cannot be placed, and which server schedules.
 
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 
 use super::batch::UNSATISFIABLE_CONSTRAINT;
 use super::cluster::until_running;
@@ -63,7 +63,7 @@ async fn a_follower_places_for_a_leader_that_has_no_workers() {
         cluster.leader().await;
     }
     let idle = &cluster.servers[0];
-    until("a server without workers is the leader", || async {
+    wait_until("a server without workers is the leader", || async {
         if cluster.leader().await < 2 {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nomadd_tests::cluster::{ExtraConfig, client, server, tls_config, try_get};
 use nomadd_tests::ctl::{ctl, parse_table};
-use nomadd_tests::{Agent, Cluster, until};
+use nomadd_tests::{Agent, Cluster, wait_until};
 
 use super::cluster::{join_with_retry, until_running, until_voters};
 use super::jobs;
@@ -17,7 +17,7 @@ const CA_FILE: &str = "nomad-agent-ca.pem";
 
 /// Writes a namespace through an agent.
 async fn create_namespace(agent: &Agent, name: &str) {
-    until("the write is accepted", || async {
+    wait_until("the write is accepted", || async {
         let written = agent.ctl(&["namespace", "apply", name]).await;
         if written.code == 0 { Ok(()) } else { Err(written) }
     })
@@ -26,7 +26,7 @@ async fn create_namespace(agent: &Agent, name: &str) {
 
 /// Waits until an agent shows `count` namespaces in addition to the default one.
 async fn until_namespace_count(agent: &Agent, count: usize) {
-    until("all acknowledged writes are visible", || async {
+    wait_until("all acknowledged writes are visible", || async {
         let listed = try_get(agent, "/v1/namespaces").await?;
         if listed.as_array().map(Vec::len) == Some(count + 1) { Ok(()) } else { Err(listed.to_string()) }
     })
@@ -34,7 +34,7 @@ async fn until_namespace_count(agent: &Agent, count: usize) {
 }
 
 async fn until_healthy(agent: &Agent) {
-    until("the servers are healthy", || async {
+    wait_until("the servers are healthy", || async {
         let health = agent.ctl(&["operator", "autopilot", "health"]).await;
         if health.stdout.starts_with("Healthy: true") { Ok(()) } else { Err(health) }
     })
@@ -69,7 +69,7 @@ fn client_with_certs(name: &str, servers: &[Agent], directory: &Path) -> Agent {
 async fn reload(cluster: &Cluster, reload_count: usize) {
     for agent in cluster.servers.iter().chain(&cluster.clients) {
         agent.reload();
-        until("the agent has reloaded its configuration", || async {
+        wait_until("the agent has reloaded its configuration", || async {
             let log = agent.log();
             assert!(!log.contains("cannot reload the certificates"), "{log}");
             if log.matches("configuration reloaded").count() == reload_count { Ok(()) } else { Err(log) }
@@ -180,7 +180,7 @@ async fn ca_rotation_keeps_connections_open() {
     let id = running[0].0.as_str();
     let exec_args = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
     // A client reports a running task shortly before its tunnel to the servers is open.
-    until("commands reach the task", || async {
+    wait_until("commands reach the task", || async {
         let output = first.ctl(&exec_args("exit 0")).await;
         if output.code == 0 { Ok(()) } else { Err(output) }
     })
@@ -207,7 +207,7 @@ async fn ca_rotation_keeps_connections_open() {
     cluster.wait_for_ready_nodes(&newcomer, 2).await;
     let mut stale_client = client_with_certs("c3", &cluster.servers, old.path());
     stale_client.restart().await;
-    until("a certificate of the old CA is refused", || async {
+    wait_until("a certificate of the old CA is refused", || async {
         let log = stale_client.log();
         if log.contains("certificate was issued by another CA") { Ok(()) } else { Err(log) }
     })

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use nomadd_tests::ctl::parse_value;
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 const HOST: &str = "192.0.2.10";
 const IMAGE_PREFIX: &str = "ghcr.io/hashicorp-education/learn-nomad-getting-started";
@@ -47,7 +47,7 @@ fn the_pytechco_tutorial_runs_as_written() {
 
 /// Waits until the web job's page, which shows the content of Redis, satisfies a predicate.
 async fn until_page(description: &str, predicate: impl Fn(&str) -> bool) -> String {
-    until(description, || async {
+    wait_until(description, || async {
         let url = format!("http://{HOST}:5000/cgi-bin/state");
         let output = Command::new("curl").args(["-sS", "--noproxy", "*", "-m", "5", &url]).output().unwrap();
         let page = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -90,7 +90,7 @@ async fn run_tutorial(directory: &Path) {
             allocations.iter().any(|allocation| allocation["ClientStatus"] == "running")
         })
         .await;
-    until("Redis is registered", || async {
+    wait_until("Redis is registered", || async {
         let instances = agent.get("/v1/service/redis-svc").await;
         if instances[0]["Address"] == HOST { Ok(()) } else { Err(instances) }
     })
@@ -134,7 +134,7 @@ async fn run_tutorial(directory: &Path) {
         agent.ctl(&["job", "stop", "-purge", "-detach", id]).await.expect_ok();
     }
     assert_eq!(agent.ctl(&["job", "status"]).await.expect_ok(), "No running jobs\n");
-    until("no service is left", || async {
+    wait_until("no service is left", || async {
         let services = agent.get("/v1/services").await;
         if services.as_array().is_none_or(Vec::is_empty) { Ok(()) } else { Err(services) }
     })

@@ -1,6 +1,6 @@
 //! Tasks keep running when the agent is killed, and the next agent adopts them.
 
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
 
 use super::jobs;
@@ -39,7 +39,7 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
         "both tasks keep running without nomadd"
     );
     std::fs::write(exit_trigger, "").unwrap();
-    until("one task has exited while nomadd is down", || async {
+    wait_until("one task has exited while nomadd is down", || async {
         if process::is_running(exiting_pid) { Err("runs") } else { Ok(()) }
     })
     .await;
@@ -65,7 +65,7 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
         .expect_ok();
     assert_eq!(exec_output.trim(), counter_pid.to_string());
     agent.ctl(&["alloc", "signal", "-s", "SIGUSR1", &counter_id]).await.expect_ok();
-    let text = until("the signal has arrived", || async {
+    let text = wait_until("the signal has arrived", || async {
         let text = agent.ctl(&["alloc", "logs", &counter_id]).await.stdout;
         if text.contains("signalled") { Ok(text) } else { Err(text.len()) }
     })
@@ -81,7 +81,7 @@ async fn tasks_outlive_a_killed_agent_and_are_adopted() {
         (&"running".into(), &0.into())
     );
     agent.ctl(&["job", "stop", "counts"]).await.expect_ok();
-    until("the task is stopped", || async { if process::is_running(counter_pid) { Err("runs") } else { Ok(()) } })
+    wait_until("the task is stopped", || async { if process::is_running(counter_pid) { Err("runs") } else { Ok(()) } })
         .await;
 }
 
@@ -92,7 +92,7 @@ fn first_id(allocations: &[Value]) -> String {
 /// The PID that a task has written into its directory.
 async fn until_pid(directory: &std::path::Path) -> u32 {
     let file = directory.join("pid");
-    until("the task has written its PID", || async {
+    wait_until("the task has written its PID", || async {
         std::fs::read_to_string(&file)
             .map_err(|error| error.to_string())?
             .trim()

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use nomadd_tests::agent::free_port;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
@@ -23,7 +23,7 @@ fn start_consul(port: u16) -> Option<Child> {
 }
 
 async fn put(port: u16, path: &str, body: &str) {
-    until(path, || async {
+    wait_until(path, || async {
         let (status, body) = curl(&["-X", "PUT", "-d", body, &format!("http://127.0.0.1:{port}/v1/{path}")]).await;
         if status == 200 { Ok(()) } else { Err(body) }
     })
@@ -32,7 +32,7 @@ async fn put(port: u16, path: &str, body: &str) {
 
 /// Waits until this many instances of `web` pass their checks, and returns them.
 async fn until_passing(port: u16, count: usize) -> Value {
-    until("the expected number of instances pass in Consul", || async {
+    wait_until("the expected number of instances pass in Consul", || async {
         let (_, body) = curl(&[&format!("http://127.0.0.1:{port}/v1/health/service/web?passing")]).await;
         let found: Value = serde_json::from_str(&body).unwrap_or_default();
         if found.as_array().is_some_and(|instances| instances.len() == count) { Ok(found) } else { Err(body) }
@@ -96,7 +96,7 @@ async fn services_and_templates_use_an_external_consul_and_survive_its_outage() 
     assert_eq!(until_passing(port, 1).await[0]["Service"]["CreateIndex"], registered[0]["Service"]["CreateIndex"]);
 
     process.kill().await.unwrap();
-    until("the outage is logged", || async {
+    wait_until("the outage is logged", || async {
         agent.log().contains("cannot read from Consul").then_some(()).ok_or("not yet")
     })
     .await;
@@ -105,7 +105,7 @@ async fn services_and_templates_use_an_external_consul_and_survive_its_outage() 
     until_passing(port, 1).await;
     assert_eq!(agent.allocations("app").await[0]["TaskStates"]["t"]["Restarts"], 0);
     agent.ctl_with_retry(&["job", "stop", "-detach", "app"]).await;
-    until("the service is deregistered", || async {
+    wait_until("the service is deregistered", || async {
         let (_, body) = curl(&[&format!("http://127.0.0.1:{port}/v1/agent/services")]).await;
         if body.trim() == "{}" { Ok(()) } else { Err(body) }
     })

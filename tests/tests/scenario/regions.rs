@@ -2,7 +2,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::cluster::{client, server, try_get};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 use super::cluster::join_with_retry;
@@ -35,7 +35,7 @@ fn start_in_region(mut agent: Agent, region: &str) -> Agent {
 }
 
 async fn until_leader(agent: &Agent) {
-    until("the region has a leader", || async {
+    wait_until("the region has a leader", || async {
         match try_get(agent, "/v1/status/leader").await? {
             Value::String(leader) if !leader.is_empty() => Ok(()),
             other => Err(other.to_string()),
@@ -51,7 +51,7 @@ async fn request_for_another_region_is_forwarded() {
     until_leader(&west).await;
     until_leader(&east).await;
     let west_client = start_in_region(client("c1", std::slice::from_ref(&west)), "west");
-    until("the client is ready", || async {
+    wait_until("the client is ready", || async {
         let nodes = try_get(&west, "/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(nodes.to_string()) }
     })
@@ -62,7 +62,7 @@ async fn request_for_another_region_is_forwarded() {
     assert!(error.contains("No path to region"), "{error}");
 
     join_with_retry(&east, &west).await;
-    until("both servers list both regions", || async {
+    wait_until("both servers list both regions", || async {
         for agent in [&east, &west] {
             let regions = try_get(agent, "/v1/regions").await?;
             if regions != serde_json::json!(["east", "west"]) {
@@ -76,7 +76,7 @@ async fn request_for_another_region_is_forwarded() {
     // The job's region decides where it goes, whichever agent receives it.
     let file = east.write_file("there.nomad.hcl", JOB);
     east.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.expect_ok();
-    let stubs = until("the job runs in the west", || async {
+    let stubs = wait_until("the job runs in the west", || async {
         let found = try_get(&east, "/v1/job/there/allocations?region=west").await?;
         if found[0]["ClientStatus"] == "running" { Ok(found) } else { Err(found.to_string()) }
     })
@@ -84,7 +84,7 @@ async fn request_for_another_region_is_forwarded() {
     assert_eq!(stubs[0]["NodeName"], "c1");
     assert_eq!(try_get(&east, "/v1/jobs").await.unwrap(), serde_json::json!([]));
     let id = stubs[0]["ID"].as_str().unwrap();
-    until("its log is read through the east", || async {
+    wait_until("its log is read through the east", || async {
         let log = east.ctl(&["alloc", "logs", "-region", "west", id]).await;
         if log.stdout.contains("far away") { Ok(()) } else { Err(format!("{log:?}")) }
     })
@@ -99,7 +99,7 @@ async fn request_for_another_region_is_forwarded() {
         assert!(servers.len() == 1 && servers[0]["Node"] == name, "{servers:?}");
     }
     east.ctl(&["job", "stop", "-region", "west", "-detach", "there"]).await.expect_ok();
-    until("the allocation in the west is complete", || async {
+    wait_until("the allocation in the west is complete", || async {
         let found = try_get(&west, "/v1/job/there/allocations").await?;
         if found[0]["ClientStatus"] == "complete" { Ok(()) } else { Err(found.to_string()) }
     })
@@ -108,7 +108,7 @@ async fn request_for_another_region_is_forwarded() {
     // A server that joins one region at startup learns of all regions.
     let join = format!("  start_join = [\"{}\"]\n", west.serf_address());
     let north = start_in_region(server("n1", 1, &join), "north");
-    until("the new server lists all regions", || async {
+    wait_until("the new server lists all regions", || async {
         let regions = try_get(&north, "/v1/regions").await?;
         if regions == serde_json::json!(["east", "north", "west"]) { Ok(()) } else { Err(regions.to_string()) }
     })

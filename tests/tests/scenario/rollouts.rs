@@ -1,7 +1,7 @@
 //! Rollouts with the real binaries: canaries, promotion, manual health, reverts, and deployments of system jobs.
 
 use nomadd_tests::load::http::{Connection, Response, encode_request};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use super::jobs;
@@ -22,7 +22,7 @@ async fn submit(agent: &Agent, kind: &str, update: &str, script: &str) {
 
 /// Waits until the deployment of a version passes a check.
 async fn until_deployment(agent: &Agent, job: &str, version: u64, check: impl Fn(&Value) -> bool) -> Value {
-    until("the deployment is as expected", || async {
+    wait_until("the deployment is as expected", || async {
         let deployments = agent.get(&format!("/v1/job/{job}/deployments")).await;
         let found =
             deployments.as_array().into_iter().flatten().find(|found| found["JobVersion"] == version && check(found));
@@ -53,7 +53,7 @@ async fn until_versions_run(agent: &Agent, job: &str, versions: &[u64]) -> Vec<V
 }
 
 async fn until_tags(agent: &Agent, expected: &[&str]) {
-    until("the service has the expected tags", || async {
+    wait_until("the service has the expected tags", || async {
         let instances = agent.get("/v1/service/web").await;
         let mut tags: Vec<&str> =
             instances.as_array().into_iter().flatten().filter_map(|instance| instance["Tags"][0].as_str()).collect();

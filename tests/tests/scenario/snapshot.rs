@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nomadd_api::Request;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 use super::jobs;
 
@@ -30,14 +30,14 @@ async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
         let result = tokio::time::timeout(Duration::from_secs(60), query).await;
         assert!(result.unwrap().unwrap(), "a restore wakes blocking queries, even on objects that it did not change");
     }
-    until("the old state is restored", || async {
+    wait_until("the old state is restored", || async {
         let listed = agent.ctl(&["job", "status"]).await.expect_ok();
         if listed.contains("kept") && !listed.contains("new") { Ok(()) } else { Err(listed) }
     })
     .await;
     // The restored state is live, and the node is still part of it.
     agent.wait_until_node_ready().await;
-    until("the allocation that stopped after the snapshot is replaced", || async {
+    wait_until("the allocation that stopped after the snapshot is replaced", || async {
         let allocations = agent.allocations("kept").await;
         let mut running = allocations.iter().filter(|allocation| allocation["ClientStatus"] == "running");
         if running.any(|allocation| allocation["PreviousAllocation"].is_string()) { Ok(()) } else { Err(allocations) }

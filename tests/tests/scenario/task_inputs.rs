@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nomadd_api::Request;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -78,7 +78,7 @@ async fn endless_download_reports_progress_and_is_cancelled_by_job_stop() {
     agent.ctl(&["job", "stop", "-detach", "app"]).await.expect_ok();
     until_status(&agent, "app", "complete").await;
     let directory = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap());
-    until("the partial download is removed", || async {
+    wait_until("the partial download is removed", || async {
         let entries =
             std::fs::read_dir(&directory).unwrap().chain(std::fs::read_dir(directory.join("t/local")).unwrap());
         let names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
@@ -122,7 +122,7 @@ async fn restarting_all_tasks_deregisters_group_services_until_they_exit() {
                 .filter(|registrations| registrations.as_array().unwrap().len() == count)
                 .ok_or(count)
         };
-        until("the service has the expected number of instances", instances).await
+        wait_until("the service has the expected number of instances", instances).await
     };
     until_instances(1).await;
     until_file(&agent, &allocation, "local/starts", |text| text == "\n").await;

@@ -1,7 +1,7 @@
 //! Templates on a real agent: the first render, changes, failures, and `nomadctl template render`.
 
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 use super::containers::{self, run_job, task_events, until_status};
 
@@ -36,7 +36,7 @@ async fn until_event(agent: &Agent, name: &str, text: &str) -> serde_json::Value
 
 async fn until_logged(agent: &Agent, name: &str, expected: &str) {
     let allocation = until_status(agent, name, "running").await;
-    until(expected, || async {
+    wait_until(expected, || async {
         let logs = agent.ctl(&["alloc", "logs", allocation["ID"].as_str().unwrap()]).await;
         if logs.stdout == expected { Ok(()) } else { Err(logs) }
     })
@@ -85,7 +85,7 @@ async fn signals_and_scripts_follow_changes_also_after_an_agent_restart() {
     agent.restart().await;
     put_variable(&agent, "two").await;
     until_logged(&agent, "app", "ready\ntwo one\n").await;
-    until("the script has run twice", || async {
+    wait_until("the script has run twice", || async {
         let output = agent.ctl(&["alloc", "fs", allocation["ID"].as_str().unwrap(), "t/local/seen"]).await;
         if output.stdout == "one,two," { Ok(()) } else { Err(output) }
     })

@@ -1,6 +1,6 @@
 //! Rolling updates.
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 use super::jobs;
@@ -56,7 +56,7 @@ async fn job_restart_restarts_one_allocation_at_a_time() {
     );
     agent.write_file("web.nomad.hcl", &jobs::with_long_kill_timeout(&jobs::service("web", 2, "", &script)));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
-    until("both tasks have set their traps", || async {
+    wait_until("both tasks have set their traps", || async {
         let written = std::fs::read_to_string(&log).unwrap_or_default();
         if written == "up\nup\n" { Ok(()) } else { Err(written) }
     })
@@ -85,7 +85,7 @@ async fn new_version_starts_only_after_its_predecessor_on_the_node_exits() {
     };
     // A running task needs a moment to set its trap and write its line.
     let until_log_is = async |expected: &str| {
-        until("each version has written one line", || async {
+        wait_until("each version has written one line", || async {
             let log = std::fs::read_to_string(directory.path().join("log")).unwrap_or_default();
             if log == expected { Ok(()) } else { Err(log) }
         })

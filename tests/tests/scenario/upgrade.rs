@@ -5,7 +5,7 @@ use std::process::Command;
 
 use nomadd_tests::agent::{DURABLE_CONFIG, binary};
 use nomadd_tests::image::Registry;
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 
 use super::containers::{run_job, skip_without_docker, task_events, to_docker_job, until_status};
 use super::jobs;
@@ -27,7 +27,7 @@ impl Drop for TaskGuard {
 }
 
 async fn until_log_lines(agent: &Agent, id: &str, at_least: usize) -> Vec<String> {
-    until("the task has logged", || async {
+    wait_until("the task has logged", || async {
         let text = agent.ctl(&["alloc", "logs", id]).await.stdout;
         let lines: Vec<_> = text.lines().map(str::to_owned).collect();
         if lines.len() >= at_least { Ok(lines) } else { Err(text) }
@@ -85,7 +85,7 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
 
         // The new release starts the next run, in the directories and under the cgroup names of the old one.
         agent.ctl_with_retry(&["alloc", "restart", id]).await;
-        until("the task runs again", || async {
+        wait_until("the task runs again", || async {
             let last = until_log_lines(&agent, id, 1).await.pop().unwrap();
             if last.starts_with(first_run) { Err(last) } else { Ok(()) }
         })

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use nomadd_tests::{Agent, process, until};
+use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
 
 async fn get_item(agent: &Agent, path: &str, key: &str) -> String {
@@ -74,7 +74,7 @@ async fn a_backup_with_its_exported_keys_is_readable_on_a_new_server() {
     new.ctl(&["operator", "root", "keyring", "import", keys.to_str().unwrap()]).await.expect_ok();
     new.ctl(&restore).await.expect_ok();
     for (path, expected) in [("app/first", "before-rotation"), ("app/second", "after-rotation")] {
-        until("the restored variable is readable", || async {
+        wait_until("the restored variable is readable", || async {
             let read = new.ctl(&["var", "get", "-item", "password", path]).await;
             if read.stdout == expected { Ok(()) } else { Err(read) }
         })

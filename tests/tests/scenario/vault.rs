@@ -4,7 +4,7 @@ mod cluster;
 #[expect(clippy::expect_used, reason = "the benchmarks share this file, and may not unwrap")]
 mod server;
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use self::server::Vault;
@@ -34,7 +34,7 @@ async fn put_password(vault: &Vault, password: &str) {
 
 /// Waits until Vault reports a renewal later than `after`, and returns its time.
 async fn until_renewed(vault: &Vault, (path, body): (&str, Value), field: &str, after: &Value) -> Value {
-    until("a renewal", || async {
+    wait_until("a renewal", || async {
         let data = vault.put(path, body.clone()).await["data"].take();
         if data[field].is_null() || data[field] == *after { Err(data) } else { Ok(data[field].clone()) }
     })

@@ -1,6 +1,6 @@
 //! Host volumes: data persists across stop and run, and read-only volumes reject writes.
 
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 use super::{isolated, jobs};
@@ -57,7 +57,7 @@ async fn volume_data_persists_across_stop_and_run() {
         let id = allocations.iter().find(|allocation| allocation["ClientStatus"] == "running").unwrap()["ID"]
             .as_str()
             .unwrap();
-        until("the task prints what it read", || async {
+        wait_until("the task prints what it read", || async {
             let logs = agent.ctl(&["alloc", "logs", id]).await;
             if logs.stdout == expected { Ok(()) } else { Err(logs) }
         })
@@ -78,7 +78,7 @@ async fn raw_exec_volume_mounts_are_visible_only_to_the_task() {
     agent.write_file("raw.nomad.hcl", &with_mounts(&jobs::service("raw", 1, VOLUMES, script), "d", "f"));
     agent.ctl(&["job", "run", "raw.nomad.hcl"]).await.expect_ok();
     let id = agent.allocations("raw").await[0]["ID"].as_str().unwrap().to_owned();
-    until("the task prints what it read and wrote", || async {
+    wait_until("the task prints what it read and wrote", || async {
         let logs = agent.ctl(&["alloc", "logs", &id]).await;
         if logs.stdout == "given\nread-only\nraw\n" { Ok(()) } else { Err(logs) }
     })
@@ -95,7 +95,7 @@ async fn unavailable_volumes_are_named() {
     let missing_source = VOLUMES.replace("source = \"data\"", "source = \"elsewhere\"");
     agent.write_file("none.nomad.hcl", &with_mounts(&jobs::service("none", 1, &missing_source, "exit 0"), "/d", "/f"));
     agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.expect_ok();
-    until("job why names the missing volume", || async {
+    wait_until("job why names the missing volume", || async {
         let explanation = agent.ctl(&["job", "why", "none"]).await;
         if explanation.stdout.contains("lack host volume \"elsewhere\"") { Ok(()) } else { Err(explanation) }
     })
@@ -107,7 +107,7 @@ async fn unavailable_volumes_are_named() {
     let csi = VOLUMES.replace("type = \"host\"\n  source = \"data\"", "type = \"csi\"\n  source = \"data\"");
     agent.write_file("csi.nomad.hcl", &with_mounts(&jobs::service("csi", 1, &csi, "exit 0"), "/d", "/f"));
     agent.ctl(&["job", "run", "-detach", "csi.nomad.hcl"]).await.expect_ok();
-    until("job why names the CSI volume", || async {
+    wait_until("job why names the CSI volume", || async {
         let explanation = agent.ctl(&["job", "why", "csi"]).await;
         if explanation.stdout.contains("CSI volume") && explanation.stdout.contains("data") {
             Ok(())
@@ -126,7 +126,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     agent.ctl(&["job", "run", "old.nomad.hcl"]).await.expect_ok();
     agent.write_file("new.nomad.hcl", &jobs::service("new", 1, &volume_block("fresh"), "while :; do sleep 0.1; done"));
     agent.ctl(&["job", "run", "-detach", "new.nomad.hcl"]).await.expect_ok();
-    until("the other job waits for a volume", || async {
+    wait_until("the other job waits for a volume", || async {
         let explanation = agent.ctl(&["job", "why", "new"]).await;
         if explanation.stdout.contains("lack host volume \"fresh\"") { Ok(()) } else { Err(explanation) }
     })
@@ -139,7 +139,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     let text = text.replace("client {", "client {\n  node_class = \"other\"");
     std::fs::write(&file, text).unwrap();
     agent.reload();
-    until("a volume with a missing directory is not offered", || async {
+    wait_until("a volume with a missing directory is not offered", || async {
         let log = agent.log();
         let reported = log.contains("is not offered to jobs") && log.contains(&fresh.display().to_string());
         if reported { Ok(()) } else { Err(log) }
@@ -150,7 +150,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
         let node = agent.get(&format!("/v1/node/{node}")).await;
         node["HostVolumes"].as_object().unwrap().keys().cloned().collect::<Vec<_>>()
     };
-    until("the node offers only the volume that exists", || async {
+    wait_until("the node offers only the volume that exists", || async {
         let names = volume_names().await;
         if names == ["fixed"] { Ok(()) } else { Err(names) }
     })

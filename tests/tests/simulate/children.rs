@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{ClientStatus, EvaluationId, JobDispatchRequest, JobStatus, Text, Time};
+use nomadd_model::{ClientStatus, EvaluationId, JobDispatchRequest, JobStatus, SharedStr, Time};
 use nomadd_server::Caller;
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_state::{Command, PeriodicLaunch, State};
@@ -116,7 +116,7 @@ pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
 
 /// The index at which each launch was created.
 #[derive(Default)]
-pub struct Launches(BTreeMap<Text, u64>);
+pub struct Launches(BTreeMap<SharedStr, u64>);
 
 impl Launches {
     /// Returns a violation for each launch that was seen before with a different create index.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nomadd_model::{EvaluationId, Text};
+use nomadd_model::{EvaluationId, SharedStr};
 use nomadd_raft::{Peers, Server, ServerId};
 use nomadd_rpc::{
     Connection, Dial, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse, Method,
@@ -55,7 +55,7 @@ struct Listener {
 /// A delivered evaluation, as the messages show it.
 #[derive(Clone, Debug)]
 struct Delivery {
-    job: (Text, Text),
+    job: (SharedStr, SharedStr),
     token: u64,
     worker: u64,
     expires_at: tokio::time::Instant,

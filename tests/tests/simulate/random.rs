@@ -2,18 +2,20 @@
 
 use std::sync::{Arc, Mutex};
 
-use nomadd_runtime::Seeds;
+use nomadd_runtime::RandomSource;
 
 /// A sequence of random choices, shared between clones.
 #[derive(Clone, Debug)]
-pub struct Random(Seeds);
+pub struct Random(RandomSource);
 
 impl Random {
     pub fn new(seed: u64, purpose: u64) -> Self {
-        Self(Seeds::from_seed(seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+        Self(RandomSource::from_seed(
+            seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+        ))
     }
     pub fn seed(&self) -> u64 {
-        self.0.seed()
+        self.0.next_u64()
     }
     /// A random number below the given bound.
     pub fn below(&self, bound: u64) -> u64 {

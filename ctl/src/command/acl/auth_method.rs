@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Duration, TextDuration};
+use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Duration, DurationString};
 use serde_json::{Map, Value};
 
 use super::resource::{EditArgs, Resource};
@@ -82,7 +82,7 @@ impl Fields {
     fn merge_into(self, mut method: AclAuthMethod) -> Result<AclAuthMethod, Failure> {
         let Self { kind, max_token_ttl, token_locality, token_name_format, default, config } = self;
         method.kind = kind.map_or(method.kind, |kind| kind.to_uppercase().into());
-        method.max_token_ttl = max_token_ttl.map_or(method.max_token_ttl, TextDuration);
+        method.max_token_ttl = max_token_ttl.map_or(method.max_token_ttl, DurationString);
         method.token_locality = token_locality.map_or(method.token_locality, Into::into);
         method.token_name_format = token_name_format.unwrap_or(method.token_name_format);
         method.default = default.unwrap_or(method.default);

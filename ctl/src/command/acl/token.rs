@@ -1,7 +1,7 @@
 //! `acl token` and `acl bootstrap`.
 
 use nomadd_api::Request;
-use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, ObjectId, Redacted, TextDuration};
+use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, DurationString, ObjectId, Redacted};
 
 use super::resource::{EditArgs, Resource};
 use crate::command::job::requests;
@@ -135,7 +135,7 @@ impl Command {
                 let mut token = AclToken {
                     kind: AclToken::CLIENT.into(),
                     global,
-                    expiration_ttl: TextDuration(ttl.unwrap_or_default()),
+                    expiration_ttl: DurationString(ttl.unwrap_or_default()),
                     accessor_id: accessor.as_deref().unwrap_or_default().into(),
                     secret_id: read_secret(secret_file.as_deref())?,
                     ..AclToken::default()

@@ -120,7 +120,7 @@ fn format_dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context,
             if index > 0 {
                 lines.push(String::new());
             }
-            lines.push(context.paint("33", &format!("  {}", placement::headline(group, metric))));
+            lines.push(context.paint("33", &format!("  {}", placement::summary_line(group, metric))));
             lines.extend(placement::reasons(metric, "    ").iter().map(|line| context.paint("33", line)));
         }
     }

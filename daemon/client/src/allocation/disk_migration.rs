@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::allocation::archive::{self, ArchiveError};
-use crate::allocation::shared::FileHold;
+use crate::allocation::shared::FileAccessGuard;
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::node::DEFAULT_IDENTITY;
@@ -136,7 +136,7 @@ pub struct MigrationParams {
 /// moves or removes. Transient errors are retried, because files that are not migrated are lost.
 pub async fn fetch(context: &Arc<Context>, mut params: MigrationParams) -> Result<AllocationDirectory, MigrationError> {
     // Gives up once the delay has passed the maximum.
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.random, 1.0);
     let mut chain_length = 1;
     loop {
         match download(context, &params).await {
@@ -290,7 +290,7 @@ pub async fn wait_until_stopped(
             }
             Err(error) => {
                 tracing::debug!(previous = %id, error = error_chain(&error), "cannot query the status of the previous allocation; retrying");
-                tokio::time::sleep(MIN_BACKOFF + context.runtime.seeds.jitter(MIN_BACKOFF)).await;
+                tokio::time::sleep(MIN_BACKOFF + context.runtime.random.jitter(MIN_BACKOFF)).await;
             }
         }
     }
@@ -409,7 +409,7 @@ pub fn stream_archive(
     context: &Context,
     root: PathBuf,
     tasks: Vec<String>,
-    hold: FileHold,
+    hold: FileAccessGuard,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let (pool, reactor) = (context.export_pool.clone(), Handle::current());

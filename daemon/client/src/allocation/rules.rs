@@ -1,8 +1,8 @@
-//! The job settings that the state machines in `machine` and `task` need.
+//! The job settings that the state machines in `state_machine` and `task` need.
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{Duration, Job, JobType, RestartPolicy, Task, TaskGroup, Text, UpdateStrategy};
+use nomadd_model::{Duration, Job, JobType, RestartPolicy, SharedStr, Task, TaskGroup, UpdateStrategy};
 
 use crate::allocation::restart::OnSuccess;
 
@@ -106,7 +106,7 @@ impl TaskRules {
 }
 
 /// The rules of all tasks of a group.
-pub fn group_task_rules(job: &Job, group: &TaskGroup, max_kill_timeout: Duration) -> BTreeMap<Text, TaskRules> {
+pub fn group_task_rules(job: &Job, group: &TaskGroup, max_kill_timeout: Duration) -> BTreeMap<SharedStr, TaskRules> {
     group
         .tasks
         .iter()

@@ -19,18 +19,18 @@ mod tasks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, ClientStatus, Duration, JobType, MigrateStrategy, Text, Time, UpdateStrategy};
+use nomadd_model::{Allocation, ClientStatus, Duration, JobType, MigrateStrategy, SharedStr, Time, UpdateStrategy};
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use nomadd_runtime::{Clock, Tasks};
 use nomadd_supervisor::TaskHandleId;
 use nomadd_text::error_chain;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
 use crate::allocation::rules::{GroupRules, HealthPurpose, group_task_rules};
 use crate::allocation::shared::{
-    RequestError, RestartRequest, RunnerMessage, SharedAlloc, UpdateKind, is_canary, job_and_group,
+    RequestError, RestartRequest, RunnerMessage, SharedAllocState, UpdateKind, is_canary, job_and_group,
 };
+use crate::allocation::state_machine::{AllocationInput, AllocationMachine, StoredRunnerState};
 use crate::allocation::task::{KillMode, TaskInput};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
@@ -53,7 +53,7 @@ pub enum RunnerOrigin {
     /// Newly assigned. It starts once the barrier is passed.
     New(StartBarrier),
     /// Persisted by an earlier agent.
-    Restored(StoredProgress),
+    Restored(StoredRunnerState),
 }
 
 /// Why an allocation cannot run at all.
@@ -64,27 +64,27 @@ pub enum AddError {
     NoJob,
     /// The job has no such group.
     #[error("the job has no task group {0:?}")]
-    NoGroup(Text),
+    NoGroup(SharedStr),
 }
 
 /// The event loop of one allocation.
 #[derive(Debug)]
 pub struct AllocRunner {
     context: Arc<Context>,
-    shared: Arc<SharedAlloc>,
-    machine: AllocationMachine,
+    shared: Arc<SharedAllocState>,
+    state_machine: AllocationMachine,
     assigned: Arc<AssignedAllocation>,
     inbox: mpsc::Receiver<RunnerMessage>,
     background_tasks: Tasks,
     last_reported: Option<AllocationUpdate>,
-    last_persisted: Option<StoredProgress>,
+    last_persisted: Option<StoredRunnerState>,
     /// Whether the last write of the state failed.
     persist_failed: bool,
     /// Task inputs that are applied only once a server confirms the restored allocation.
-    unconfirmed_inputs: Vec<(Text, TaskInput)>,
+    unconfirmed_inputs: Vec<(SharedStr, TaskInput)>,
     removal: Removal,
     /// The runners of the tasks that were started or adopted.
-    task_runners: BTreeMap<Text, TaskControl>,
+    task_runners: BTreeMap<SharedStr, TaskControl>,
     hooks: Hooks,
     services: ServicesSync,
     /// Messages that arrived while the runner was waiting for something else.
@@ -121,7 +121,7 @@ impl AllocRunner {
         context: Arc<Context>,
         assigned: AssignedAllocation,
         origin: &RunnerOrigin,
-    ) -> Result<(Self, Arc<SharedAlloc>), AddError> {
+    ) -> Result<(Self, Arc<SharedAllocState>), AddError> {
         let job = assigned.job.as_ref().ok_or(AddError::NoJob)?;
         let (_, group) =
             job_and_group(&assigned).ok_or_else(|| AddError::NoGroup(assigned.allocation.task_group.clone()))?;
@@ -139,14 +139,14 @@ impl AllocRunner {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let directory = AllocationDirectory::new(&context.config.alloc_dir, assigned.allocation.id);
         let assigned = Arc::new(assigned);
-        let shared = Arc::new(SharedAlloc::new(directory, Arc::clone(&assigned), sender));
+        let shared = Arc::new(SharedAllocState::new(directory, Arc::clone(&assigned), sender));
         let background_tasks = context.runtime.tasks.child();
         let hooks = Hooks::new(&context, &shared);
         let (last_reported, unconfirmed_inputs, removal) = (None, Vec::new(), Removal::NotRequested);
         let mut runner = Self {
             context,
             shared: Arc::clone(&shared),
-            machine,
+            state_machine: machine,
             assigned,
             inbox,
             background_tasks,
@@ -163,7 +163,7 @@ impl AllocRunner {
             agent_exiting: false,
             clock_epoch: epoch,
         };
-        runner.context.node.set_active(shared.id, !runner.machine.is_done());
+        runner.context.node.set_active(shared.id, !runner.state_machine.is_done());
         runner.publish_state();
         Ok((runner, shared))
     }
@@ -197,10 +197,10 @@ impl AllocRunner {
                 }
             }
             RunnerOrigin::Restored(progress) => {
-                if !self.machine.is_done() {
+                if !self.state_machine.is_done() {
                     Box::pin(self.restore_services()).await;
                 }
-                if !self.machine.is_done() && !self.machine.is_suspended() {
+                if !self.state_machine.is_done() && !self.state_machine.is_suspended() {
                     // Tasks that are running have to be adopted even in order to stop them.
                     let _cancelled = self.prerun(AllocOrigin::Restored).await;
                 }
@@ -214,7 +214,7 @@ impl AllocRunner {
         loop {
             self.resume_if_confirmed().await;
             let suspended = self.is_ready_for_host_shutdown();
-            if suspended || self.machine.is_done() && self.unconfirmed_inputs.is_empty() {
+            if suspended || self.state_machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 self.persist().await;
                 // This precedes the report, so that the ports are free when servers learn that the allocation is terminal.
                 Box::pin(self.postrun(if suspended { PostrunReason::HostShutdown } else { PostrunReason::Terminal }))
@@ -229,7 +229,7 @@ impl AllocRunner {
             if suspended {
                 return;
             }
-            if self.machine.is_done() && self.unconfirmed_inputs.is_empty() {
+            if self.state_machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 break;
             }
             self.wait_for_event().await;
@@ -265,7 +265,7 @@ impl AllocRunner {
         let step = Duration(epoch.0.saturating_sub(self.clock_epoch.0));
         if step.0.abs() > CLOCK_STEP_THRESHOLD.0 {
             self.clock_epoch = epoch;
-            self.machine.adjust_for_clock_step(step);
+            self.state_machine.adjust_for_clock_step(step);
         }
         now
     }
@@ -274,7 +274,8 @@ impl AllocRunner {
     async fn wait_for_event(&mut self) {
         let now = self.now();
         self.observe_checks(now);
-        let until_deadline = self.machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(MAX_SLEEP));
+        let until_deadline =
+            self.state_machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(MAX_SLEEP));
         let first = match until_deadline.into_iter().chain(self.persist_failed.then_some(PERSIST_RETRY_INTERVAL)).min()
         {
             Some(timeout) => tokio::time::timeout(timeout, self.inbox.recv()).await.unwrap_or(None),
@@ -289,7 +290,7 @@ impl AllocRunner {
         }
         self.handle_deferred();
         let now = self.now();
-        if self.machine.deadline(now).is_some_and(|deadline| deadline <= now) {
+        if self.state_machine.deadline(now).is_some_and(|deadline| deadline <= now) {
             self.handle_input(AllocationInput::Tick);
         }
     }
@@ -332,7 +333,7 @@ impl AllocRunner {
             RunnerMessage::RestartFinished => self.hooks.end_restart(),
             RunnerMessage::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
             // Nothing is running, and nothing starts before the servers confirm it.
-            RunnerMessage::DisconnectTimeout if self.machine.is_suspended() => {}
+            RunnerMessage::DisconnectTimeout if self.state_machine.is_suspended() => {}
             RunnerMessage::DisconnectTimeout => self.handle_input(AllocationInput::Stop(KillMode::Delayed)),
             RunnerMessage::AgentShutdown => {
                 self.agent_exiting = true;
@@ -360,16 +361,16 @@ impl AllocRunner {
 
     /// Feeds an input to the state machine and performs the resulting actions.
     fn handle_input(&mut self, input: AllocationInput) {
-        let (now, seed) = (self.now(), self.context.runtime.seeds.seed());
+        let (now, seed) = (self.now(), self.context.runtime.random.next_u64());
         self.observe_checks(now);
-        let actions = self.machine.handle(input, now, seed);
+        let actions = self.state_machine.handle(input, now, seed);
         self.log_new_events();
         self.update_desired_task_states(&actions);
     }
 
     fn observe_checks(&mut self, now: Time) {
-        if self.machine.waits_for_checks() {
-            self.machine.set_unhealthy_services(self.unhealthy_services(), now);
+        if self.state_machine.waits_for_checks() {
+            self.state_machine.set_unhealthy_services(self.unhealthy_services(), now);
         }
     }
 
@@ -406,7 +407,7 @@ impl AllocRunner {
         // Health that the servers already have is not sent again, because an operator may have overridden it.
         let health = self.assigned.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
         let server_is_stale =
-            server_status != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
+            server_status != self.state_machine.status().0 || health.is_none() && self.state_machine.health().is_some();
         if update_kind == UpdateKind::Resync && server_is_stale {
             self.last_reported = None;
         }
@@ -414,7 +415,7 @@ impl AllocRunner {
             self.handle_input(AllocationInput::Reconnected);
             self.last_reported = None;
         }
-        if self.machine.is_suspended() && server_status.is_terminal() {
+        if self.state_machine.is_suspended() && server_status.is_terminal() {
             // A power loss erased the local record of its exit.
             self.abandon();
         } else if self.assigned.allocation.desired_status.is_terminal() {
@@ -422,14 +423,14 @@ impl AllocRunner {
         } else if version_changed && let Some((job, group)) = job_and_group(&self.assigned) {
             let rules = group_task_rules(job, group, self.context.config.max_kill_timeout);
             let (group, now) = (group_rules(&self.assigned), self.now());
-            self.machine.replace_rules(group, rules, now);
+            self.state_machine.replace_rules(group, rules, now);
             self.handle_input(AllocationInput::Tick);
         }
         if assignment_changed(&previous, &self.assigned) {
             self.last_persisted = None;
         }
         self.mark_confirmed();
-        if !self.machine.is_suspended() {
+        if !self.state_machine.is_suspended() {
             self.apply_unconfirmed_inputs();
         }
     }
@@ -443,7 +444,7 @@ impl AllocRunner {
 
     /// Persists the state if it has changed.
     async fn persist(&mut self) {
-        let progress = self.machine.to_stored();
+        let progress = self.state_machine.to_stored();
         if self.last_persisted.as_ref() == Some(&progress) {
             return;
         }
@@ -484,7 +485,7 @@ impl AllocRunner {
                 _ => {}
             }
         }
-        let finished_at = self.machine.tasks().values().map(|task| task.state().finished_at).max();
+        let finished_at = self.state_machine.tasks().values().map(|task| task.state().finished_at).max();
         let terminated_at = finished_at.filter(|time| time.0 > 0).unwrap_or_else(|| self.context.runtime.clock.now());
         self.shared.mark_terminal(terminated_at);
         if should_remove {
@@ -495,7 +496,7 @@ impl AllocRunner {
 
 /// Removes the files of a terminal allocation, and anything left by executors that were killed before they could clean
 /// up.
-pub async fn remove_allocation(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
+pub async fn remove_allocation(context: &Arc<Context>, shared: &Arc<SharedAllocState>) {
     let _exclusive = shared.lock_files().await;
     let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
     let listing_store = context.store.clone();

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nomadd_driver::PrepareError;
 use nomadd_driver::docker::DriverEvent;
 use nomadd_model::{
-    AllocationId, DesiredStatus, Duration, EphemeralDisk, Job, SmallMap, Task, TaskEvent, TaskEventKind, TaskGroup,
-    TaskStatus, Text, Time, detail,
+    AllocationId, DesiredStatus, Duration, EphemeralDisk, Job, SharedStr, SmallMap, Task, TaskEvent, TaskEventKind,
+    TaskGroup, TaskStatus, Time, detail,
 };
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use nomadd_supervisor::{Handle, Usage};
@@ -24,11 +24,11 @@ use crate::services::registry::ServiceRegistry;
 const MAX_HOLDS: u32 = 1024;
 
 /// Prevents the removal of an allocation's files until it is dropped.
-pub type FileHold = OwnedSemaphorePermit;
+pub type FileAccessGuard = OwnedSemaphorePermit;
 
 /// The shared state of an allocation, and the channel to its runner.
 #[derive(Debug)]
-pub struct SharedAlloc {
+pub struct SharedAllocState {
     /// The allocation's ID.
     pub id: AllocationId,
     /// The allocation's directory.
@@ -47,9 +47,9 @@ pub struct SharedAlloc {
 #[derive(Default)]
 pub struct HookData {
     /// Environment variables by task and hook.
-    pub environment: BTreeMap<Text, BTreeMap<&'static str, BTreeMap<String, String>>>,
+    pub environment: BTreeMap<SharedStr, BTreeMap<&'static str, BTreeMap<String, String>>>,
     /// Tokens and secrets by task.
-    pub credentials: BTreeMap<Text, Credentials>,
+    pub credentials: BTreeMap<SharedStr, Credentials>,
     /// Volumes by their name in the job.
     pub volumes: BTreeMap<String, MountedVolume>,
 }
@@ -78,7 +78,7 @@ pub struct AllocView {
     /// The state that the client reports.
     pub client_state: AllocationUpdate,
     /// The running processes by task.
-    pub running: SmallMap<Text, RunningTask>,
+    pub running: SmallMap<SharedStr, RunningTask>,
     /// When the allocation became terminal.
     pub terminated_at: Option<Time>,
     /// Whether its directories were created. If not, it never started and took over no files.
@@ -100,21 +100,21 @@ pub enum RunnerMessage {
     /// The servers sent a new assignment, which is in the view.
     Assigned(UpdateKind),
     /// A task started.
-    TaskStarted(Text, Handle, Vec<String>),
+    TaskStarted(SharedStr, Handle, Vec<String>),
     /// A task failed to start.
-    StartFailed(Text, StartFailure),
+    StartFailed(SharedStr, StartFailure),
     /// A task's process exited.
-    TaskExited(Text, TaskExit),
+    TaskExited(SharedStr, TaskExit),
     /// A driver message for a task.
-    DriverEvent(Text, DriverEvent),
+    DriverEvent(SharedStr, DriverEvent),
     /// The start of a task was cancelled.
-    StartCancelled(Text),
+    StartCancelled(SharedStr),
     /// A hook records an event on one task, or on all.
-    Event(Option<Text>, TaskEvent),
+    Event(Option<SharedStr>, TaskEvent),
     /// A hook restarts one task, or all, for a reason.
-    HookRestart(Option<Text>, String, RestartMode),
+    HookRestart(Option<SharedStr>, String, RestartMode),
     /// A hook fails a task for a reason.
-    HookKill(Text, String),
+    HookKill(SharedStr, String),
     /// The registry of services has changed.
     ServicesChanged,
     /// The servers did not store the services: send them again.
@@ -126,7 +126,7 @@ pub enum RunnerMessage {
     /// The old processes of a restart of all tasks have exited.
     RestartFinished,
     /// Send a signal to the running tasks, or to one.
-    Signal(Option<Text>, String, ReplySender),
+    Signal(Option<SharedStr>, String, ReplySender),
     /// The servers have been unreachable for longer than `stop_on_client_after`.
     DisconnectTimeout,
     /// The agent is exiting and removes everything (`-dev`).
@@ -143,7 +143,7 @@ pub enum RestartRequest {
     /// All running tasks.
     RunningTasks,
     /// One running task.
-    Task(Text),
+    Task(SharedStr),
     /// All running tasks, for a reason that a hook gives.
     ByHook(String, RestartMode),
     /// All tasks, including finished ones.
@@ -202,7 +202,7 @@ fn format_errors(errors: &[(String, String)]) -> String {
     format!("{heading}{}", lines.collect::<String>())
 }
 
-impl SharedAlloc {
+impl SharedAllocState {
     /// Creates the shared state of a new or restored allocation.
     pub fn new(
         directory: AllocationDirectory,
@@ -225,7 +225,7 @@ impl SharedAlloc {
         }
     }
     /// Prevents the removal of the files; `None` if they are being removed.
-    pub fn try_hold_files(&self) -> Option<FileHold> {
+    pub fn try_hold_files(&self) -> Option<FileAccessGuard> {
         Arc::clone(&self.file_holds).try_acquire_owned().ok()
     }
     /// Whether a hold on the files exists.
@@ -320,7 +320,7 @@ impl AllocView {
     /// Whether a task has yet to start or restart. After a boot the task states are still those from before it.
     pub fn has_unstarted_task(&self) -> bool {
         let mut tasks = self.client_state.task_states.iter();
-        let is_poststop = |name: &Text| {
+        let is_poststop = |name: &SharedStr| {
             let hook =
                 self.task(name).and_then(|task| task.lifecycle.as_ref()).map(|lifecycle| lifecycle.hook.as_str());
             hook == Some("poststop")
@@ -341,7 +341,7 @@ impl AllocView {
     /// Whether all its processes were killed but are blocked in the kernel.
     pub fn is_stuck(&self) -> bool {
         !self.running.is_empty()
-            && self.running.values().all(|running| running.handle.conditions().borrow().has_stuck_processes)
+            && self.running.values().all(|running| running.handle.warnings().borrow().has_stuck_processes)
     }
     /// Whether the allocation runs a CSI plugin and is not stopping.
     pub fn is_active_plugin(&self) -> bool {
@@ -368,9 +368,9 @@ mod tests {
 
     use super::*;
 
-    fn shared(assigned: AssignedAllocation) -> SharedAlloc {
+    fn shared(assigned: AssignedAllocation) -> SharedAllocState {
         let directory = AllocationDirectory::new(Path::new("/nowhere"), AllocationId::NONE);
-        let shared = SharedAlloc::new(directory, Arc::new(assigned), mpsc::channel(1).0);
+        let shared = SharedAllocState::new(directory, Arc::new(assigned), mpsc::channel(1).0);
         shared.lock().has_directories = true;
         shared
     }
@@ -380,7 +380,7 @@ mod tests {
         let shared = shared(AssignedAllocation::default());
         let is_unstarted = |state| {
             let task = TaskState { state, ..TaskState::default() };
-            shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
+            shared.lock().client_state.task_states = [(SharedStr::from("t"), task)].into();
             shared.lock().has_unstarted_task()
         };
         // A task can be recorded as running after a power loss.
@@ -403,7 +403,7 @@ mod tests {
             .to_string();
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with_detail(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
-            shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
+            shared.lock().client_state.task_states = [(SharedStr::from("t"), task)].into();
             assert_eq!(shared.lock().has_unstarted_task(), is_unstarted, "{operation}");
         }
     }
@@ -411,7 +411,7 @@ mod tests {
     #[test]
     fn terminal_allocation_drops_task_states_of_later_assignments() {
         let assignment = || {
-            let task_states = SmallMap::from([(Text::from("t"), TaskState::default())]);
+            let task_states = SmallMap::from([(SharedStr::from("t"), TaskState::default())]);
             AssignedAllocation { allocation: Allocation { task_states, ..Allocation::default() }, job: None }
         };
         let shared = shared(assignment());

@@ -1,7 +1,7 @@
 //! The state machine of one task: inputs in, at most one action out.
 //!
 //! It owns the task's state, events and phase, and does no I/O. `runner.rs` performs the actions, and
-//! `allocation/machine.rs` decides when a task may start and when it must stop.
+//! `allocation/state_machine.rs` decides when a task may start and when it must stop.
 
 use nomadd_driver::PrepareError;
 use nomadd_model::{

@@ -10,13 +10,13 @@ use nomadd_supervisor::ExecRequest;
 use serde_json::Value;
 
 use crate::allocation::network;
-use crate::allocation::shared::{SharedAlloc, find_task, job_and_group};
+use crate::allocation::shared::{SharedAllocState, find_task, job_and_group};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::environment::{Credentials, Environment, EnvironmentInputs};
 
 /// The environment of a task as its process, its driver's configuration and its exec sessions get it.
-pub fn for_task(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
+pub fn for_task(context: &Context, shared: &SharedAllocState, name: &str) -> Option<Environment> {
     let credentials = shared.hook_data().credentials.get(name).cloned().unwrap_or_default();
     let mut environment = with_credentials(context, shared, name, &credentials)?;
     for variables in shared.hook_data().environment.get(name).into_iter().flat_map(BTreeMap::values) {
@@ -26,13 +26,13 @@ pub fn for_task(context: &Context, shared: &SharedAlloc, name: &str) -> Option<E
 }
 
 /// The environment of a task from the job and the node alone, without what hooks add.
-pub fn without_hooks(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
+pub fn without_hooks(context: &Context, shared: &SharedAllocState, name: &str) -> Option<Environment> {
     with_credentials(context, shared, name, &Credentials::default())
 }
 
 fn with_credentials(
     context: &Context,
-    shared: &SharedAlloc,
+    shared: &SharedAllocState,
     name: &str,
     credentials: &Credentials,
 ) -> Option<Environment> {
@@ -63,14 +63,19 @@ pub fn for_group(
 }
 
 /// The user of a task. Variables of hooks are left out, so that rendered data cannot get a user past the denylist.
-pub fn task_user(context: &Context, shared: &SharedAlloc, name: &str) -> Option<String> {
+pub fn task_user(context: &Context, shared: &SharedAllocState, name: &str) -> Option<String> {
     let assigned = shared.assigned();
     let user = find_task(&assigned, name).map(|task| &task.user).filter(|user| !user.is_empty())?;
     Some(without_hooks(context, shared, name)?.interpolate(user))
 }
 
 /// A command to run inside a task, without a terminal.
-pub fn exec_request(context: &Context, shared: &SharedAlloc, name: &str, argv: Vec<String>) -> Option<ExecRequest> {
+pub fn exec_request(
+    context: &Context,
+    shared: &SharedAllocState,
+    name: &str,
+    argv: Vec<String>,
+) -> Option<ExecRequest> {
     Some(ExecRequest {
         argv,
         terminal: None,
@@ -81,7 +86,7 @@ pub fn exec_request(context: &Context, shared: &SharedAlloc, name: &str, argv: V
 }
 
 /// The host paths that the containers of an allocation bind.
-pub fn bind_sources(context: &Context, shared: &SharedAlloc) -> Vec<PathBuf> {
+pub fn bind_sources(context: &Context, shared: &SharedAllocState) -> Vec<PathBuf> {
     let assigned = shared.assigned();
     let tasks = job_and_group(&assigned).into_iter().flat_map(|(_, group)| &group.tasks);
     let containers = tasks.filter(|task| nomadd_driver::docker::DRIVER_NAMES.contains(&task.driver.as_str()));
@@ -104,7 +109,7 @@ fn build(
     let inherits_host_env = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
     let host_env = context.host_environment.iter().filter(|(name, _)| {
         inherits_host_env == Some(Support::Supported)
-            && nomadd_driver::identity::is_inherited(name, &task.driver, &task.user)
+            && nomadd_driver::host_user::is_inherited(name, &task.driver, &task.user)
     });
     let host_env = host_env.map(|(name, value)| (name.clone(), value.clone())).collect();
     let network_status = network::current_attachment(context, assigned).as_deref().and_then(network::to_network_status);

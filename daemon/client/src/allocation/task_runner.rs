@@ -10,14 +10,14 @@ pub mod process;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{TaskEventKind, Text};
+use nomadd_model::{SharedStr, TaskEventKind};
 use nomadd_runtime::{TaskKind, Tasks};
 use nomadd_supervisor::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::driver::Attempt;
-use crate::allocation::shared::{RunnerMessage, RunningTask, SharedAlloc, find_task};
+use crate::allocation::shared::{RunnerMessage, RunningTask, SharedAllocState, find_task};
 use crate::allocation::task::StartFailure;
 use crate::context::Context;
 use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
@@ -51,8 +51,8 @@ impl TaskControl {
     pub fn spawn(
         tasks: &Tasks,
         context: &Arc<Context>,
-        shared: &Arc<SharedAlloc>,
-        name: &Text,
+        shared: &Arc<SharedAllocState>,
+        name: &SharedStr,
         adopted: Option<Handle>,
     ) -> Self {
         let (desired, receiver) = watch::channel(DesiredState::default());
@@ -102,8 +102,8 @@ enum StartError {
 
 struct TaskRunner {
     context: Arc<Context>,
-    shared: Arc<SharedAlloc>,
-    name: Text,
+    shared: Arc<SharedAllocState>,
+    name: SharedStr,
     /// Empty while the task is dead.
     hooks: Vec<(Box<dyn TaskHook>, TaskHandle)>,
     desired: watch::Receiver<DesiredState>,

@@ -24,7 +24,7 @@ pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) 
     let mut restart_watch = spec.restart.map(|rule| RestartWatch::new(rule, spec.interval));
     // The jitter keeps the checks of a restored node from all running at the same moment.
     let max_delay = (spec.interval / 2).min(MAX_FIRST_DELAY);
-    sleep(max_delay / 2 + alloc.runtime().seeds.jitter(max_delay / 2)).await;
+    sleep(max_delay / 2 + alloc.runtime().random.jitter(max_delay / 2)).await;
     loop {
         // The futures are boxed so that a check holds no buffers between its runs.
         let result = Box::pin(probe(&alloc, &spec)).await;

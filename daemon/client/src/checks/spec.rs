@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use nomadd_model::{CheckState, Provider, Text};
+use nomadd_model::{CheckState, Provider, SharedStr};
 
 /// How many bytes of a check's output are read and kept on the node.
 pub const MAX_OUTPUT: usize = 3 << 10;
@@ -52,7 +52,7 @@ pub enum Probe {
     /// Runs a command inside a task.
     Script {
         /// The task.
-        task: Text,
+        task: SharedStr,
         /// The command and its arguments, which are interpolated with that task's environment at each run.
         argv: Vec<String>,
     },

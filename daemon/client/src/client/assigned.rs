@@ -8,20 +8,23 @@ use nomadd_model::{AllocDeploymentStatus, Allocation, AllocationId, ClientStatus
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation, KnownAllocation, NodeAllocations};
 use nomadd_runtime::TaskKind;
 
-use super::Inner;
+use super::ClientInner;
 use super::job_table::attach_jobs;
 use crate::allocation::disk_migration::MAX_PREDECESSORS;
 use crate::allocation::runner::{self, AllocRunner, MemoryGate, Predecessor, RunnerOrigin, StartBarrier};
-use crate::allocation::shared::{FileHold, RunnerMessage, SharedAlloc, UpdateKind, is_canary, job_and_group};
+use crate::allocation::shared::{
+    FileAccessGuard, RunnerMessage, SharedAllocState, UpdateKind, is_canary, job_and_group,
+};
 use crate::updates::Urgency;
 
 /// How many allocations a subscription lists as known. A request could hold twice as many; the servers resend the rest.
 const MAX_KNOWN: usize = 4096;
 
-impl Inner {
+impl ClientInner {
     /// The local allocations, which a server need not send if it has the same versions.
     pub fn known_allocations(&self) -> Vec<KnownAllocation> {
-        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().take(MAX_KNOWN).cloned().collect();
+        let allocations: Vec<Arc<SharedAllocState>> =
+            self.lock_allocations().values().take(MAX_KNOWN).cloned().collect();
         let known = allocations.iter().map(|shared| {
             let view = shared.lock();
             KnownAllocation::new(&view.assigned.allocation, view.client_state.client_status)
@@ -82,7 +85,7 @@ impl Inner {
     ) -> Vec<AllocationId> {
         let listed: BTreeSet<AllocationId> = assignments.iter().map(|assigned| assigned.allocation.id).collect();
         let oldest = assignments.iter().map(|assigned| assigned.allocation.create_time).min();
-        let allocations: Vec<Arc<SharedAlloc>> = self.lock_allocations().values().cloned().collect();
+        let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let mut to_remove = Vec::new();
         for shared in allocations.into_iter().filter(|shared| !listed.contains(&shared.id)) {
             let assigned = Arc::clone(&shared.lock().assigned);
@@ -156,7 +159,7 @@ impl Inner {
 
     /// Reports a terminal allocation again to servers that have lost its state, as after a snapshot restore. A live
     /// runner does this itself.
-    fn resend_terminal_state(&self, shared: &SharedAlloc) {
+    fn resend_terminal_state(&self, shared: &SharedAllocState) {
         let client_state = {
             let view = shared.lock();
             view.terminated_at.is_some().then(|| view.client_state.clone())
@@ -190,7 +193,7 @@ impl Inner {
         let previous = new.previous_allocation;
         let allocations = self.lock_allocations();
         let has_volumes = runner::writes_to_volumes(group);
-        let must_wait_for = |other: &&Arc<SharedAlloc>| {
+        let must_wait_for = |other: &&Arc<SharedAllocState>| {
             let old = Arc::clone(&other.lock().assigned);
             let share_volumes =
                 has_volumes && job_and_group(&old).is_some_and(|(_, group)| runner::writes_to_volumes(group));
@@ -237,9 +240,9 @@ impl Inner {
 /// A local allocation and its predecessors, newest first, each with a hold on its files. The list ends at the first
 /// that is being removed.
 pub(crate) fn predecessors(
-    allocations: &BTreeMap<AllocationId, Arc<SharedAlloc>>,
+    allocations: &BTreeMap<AllocationId, Arc<SharedAllocState>>,
     newest: AllocationId,
-) -> Vec<(Arc<SharedAlloc>, FileHold)> {
+) -> Vec<(Arc<SharedAllocState>, FileAccessGuard)> {
     let chain = std::iter::successors(allocations.get(&newest), |alloc| {
         let previous = alloc.lock().assigned.allocation.previous_allocation;
         allocations.get(&previous)

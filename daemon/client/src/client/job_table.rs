@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, Bytes, Job, Text};
+use nomadd_model::{Allocation, Bytes, Job, SharedStr};
 use nomadd_rpc::AssignedAllocation;
 
 /// Attaches the jobs of a message to its allocations. An allocation whose job is not in the message keeps the one it has.
@@ -23,7 +23,7 @@ pub(super) fn attach_jobs(encoded: &[Bytes], changed: &mut [AssignedAllocation])
 }
 
 /// Namespace, ID, create index and version of a job.
-type VersionKey = (Text, Text, u64, u64);
+type VersionKey = (SharedStr, SharedStr, u64, u64);
 
 /// The job versions of one message.
 #[derive(Default)]
@@ -32,7 +32,7 @@ struct JobTable(BTreeMap<VersionKey, JobVersion>);
 struct JobVersion {
     /// The job without task groups.
     header: Arc<Job>,
-    groups: BTreeMap<Text, Arc<Job>>,
+    groups: BTreeMap<SharedStr, Arc<Job>>,
 }
 
 impl JobTable {

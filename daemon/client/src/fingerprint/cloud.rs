@@ -79,7 +79,7 @@ pub async fn fingerprint(context: Arc<Context>) {
     let detected = Cloud::detect(|file| read_trimmed(&format!("/sys/class/dmi/id/{file}")));
     let Some(cloud) = detected.filter(|cloud| cloud.is_enabled(&context.config.options)) else { return };
     // Gives up once the delay has passed the maximum.
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.random, 1.0);
     let metadata = loop {
         let error = match service::query(cloud, METADATA_ADDRESS).await {
             Ok(metadata) => break metadata,

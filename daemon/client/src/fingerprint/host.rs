@@ -1,6 +1,6 @@
 //! The host's name, its kernel and its distribution.
 
-use nomadd_model::{Node, Text};
+use nomadd_model::{Node, SharedStr};
 
 use crate::config::ClientConfig;
 
@@ -9,7 +9,7 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
     let system = rustix::system::uname();
     let text = |value: &std::ffi::CStr| value.to_string_lossy().into_owned();
     let hostname = text(system.nodename());
-    node.name = Text::from(if config.name.is_empty() { &hostname } else { &config.name });
+    node.name = SharedStr::from(if config.name.is_empty() { &hostname } else { &config.name });
     super::set_attribute(node, "unique.hostname", &hostname);
     super::set_attribute(node, "kernel.name", text(system.sysname()).to_lowercase());
     super::set_attribute(node, "kernel.version", text(system.release()));

@@ -30,7 +30,7 @@ async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
     system: &str,
     query: impl Fn() -> F,
 ) {
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&context.runtime.seeds, 0.25);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&context.runtime.random, 0.25);
     loop {
         match query().await {
             Ok(attributes) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nomadd_model::{HostNetworkInfo, NetworkResource, Node, NodeNetworkAddress, NodeNetworkResource};
 use tokio::sync::watch;
 
-use crate::config::{AddressFamily, ClientConfig, HostNetwork, Loopback};
+use crate::config::{AddressFamily, ClientConfig, HostNetwork, LoopbackPolicy};
 use crate::context::Context;
 use crate::fingerprint::{FingerprintError, read_trimmed, set_attribute};
 use crate::uplink::Uplink;
@@ -226,7 +226,7 @@ fn choose_default_interface<'a>(
         let missing = || FingerprintError::NoInterface { name: name.to_owned(), available: available() };
         return by_name(name).map(Some).ok_or_else(missing);
     }
-    if config.loopback == Loopback::Use {
+    if config.loopback == LoopbackPolicy::Use {
         return Ok(by_name("lo"));
     }
     let first = || interfaces.iter().find(|interface| interface.name != "lo");

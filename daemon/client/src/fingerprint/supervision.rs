@@ -1,11 +1,11 @@
 //! Attributes for what this agent cannot do: limits that are not enforced, and features that need root.
 
 use nomadd_model::Node;
-use nomadd_supervisor::{Enforcement, effective_uid, users};
+use nomadd_supervisor::{EnforcedLimits, effective_uid, users};
 
 /// Adds `nomadd.not_enforced`, the kinds of limits that are not enforced, and `nomadd.user`, the agent's user unless it
 /// is root.
-pub fn fingerprint(node: &mut Node, enforcement: &Enforcement) {
+pub fn fingerprint(node: &mut Node, enforcement: &EnforcedLimits) {
     let missing: Vec<&str> = enforcement.missing().map(|(controller, _)| controller.as_str()).collect();
     super::set_attribute(node, "nomadd.not_enforced", missing.join(", "));
     let uid = effective_uid();

@@ -7,7 +7,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use nomadd_driver::docker::DriverEvent;
-use nomadd_model::{AllocationId, Node, Redacted, SecretMap, Task, TaskEvent, TaskEventKind, Text, detail};
+use nomadd_model::{AllocationId, Node, Redacted, SecretMap, SharedStr, Task, TaskEvent, TaskEventKind, detail};
 use nomadd_network::Attachment;
 use nomadd_rpc::{AssignedAllocation, RpcError};
 use nomadd_runtime::{Pool, Runtime, TaskKind};
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 pub use crate::allocation::shared::MountedVolume;
-use crate::allocation::shared::{RequestError, RunnerMessage, SharedAlloc};
+use crate::allocation::shared::{RequestError, RunnerMessage, SharedAllocState};
 use crate::allocation::task::RestartMode;
 use crate::allocation::{network, task_env};
 use crate::context::Context;
@@ -93,12 +93,12 @@ pub enum ScriptError {
 #[derive(Clone, Debug)]
 pub struct AllocHandle {
     context: Arc<Context>,
-    shared: Arc<SharedAlloc>,
+    shared: Arc<SharedAllocState>,
     hook: &'static str,
 }
 
 impl AllocHandle {
-    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<SharedAlloc>, hook: &'static str) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<SharedAllocState>, hook: &'static str) -> Self {
         Self { context: Arc::clone(context), shared: Arc::clone(shared), hook }
     }
 
@@ -205,12 +205,15 @@ impl AllocHandle {
         }
     }
 
-    async fn load<T: DeserializeOwned + Send + 'static>(&self, task: Option<Text>) -> Result<Option<T>, StoreError> {
+    async fn load<T: DeserializeOwned + Send + 'static>(
+        &self,
+        task: Option<SharedStr>,
+    ) -> Result<Option<T>, StoreError> {
         let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook });
         self.context.pool.run(move || store.hook_state(&key)).await.unwrap_or(Err(StoreError::ShuttingDown))
     }
 
-    async fn save<T: Serialize + Send + 'static>(&self, task: Option<Text>, state: T) -> Result<(), StoreError> {
+    async fn save<T: Serialize + Send + 'static>(&self, task: Option<SharedStr>, state: T) -> Result<(), StoreError> {
         let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook });
         self.context.pool.run(move || store.put_hook_state(&key, &state)).await.unwrap_or(Err(StoreError::ShuttingDown))
     }
@@ -229,7 +232,7 @@ impl AllocHandle {
 #[derive(Clone, Debug)]
 pub struct TaskHandle {
     alloc: AllocHandle,
-    name: Text,
+    name: SharedStr,
 }
 
 impl TaskHandle {
@@ -238,7 +241,7 @@ impl TaskHandle {
         &self.alloc
     }
     /// The task's name.
-    pub fn name(&self) -> &Text {
+    pub fn name(&self) -> &SharedStr {
         &self.name
     }
     /// A copy of the task's definition in the current version of the job.

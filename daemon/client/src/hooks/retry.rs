@@ -32,7 +32,7 @@ impl HookRetry {
             task.emit(TaskEventKind::HookMessage, format!("{reason}; retrying")).await;
             self.reported_reason = reason;
         }
-        let new_backoff = || Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&task.alloc().runtime().seeds, 0.5);
+        let new_backoff = || Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&task.alloc().runtime().random, 0.5);
         self.backoff.get_or_insert_with(new_backoff).sleep().await;
     }
 }

@@ -56,7 +56,8 @@ pub(crate) async fn write(
     let host_path = normalize(&sandbox.task_dir.join(&path));
     let is_bind_mounted = task.bind_sources().iter().any(|source| normalize(source) == host_path);
     let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
-    let (output, random) = (OutputFile { path, content, permissions, replace }, task.alloc().runtime().seeds.seed());
+    let (output, random) =
+        (OutputFile { path, content, permissions, replace }, task.alloc().runtime().random.next_u64());
     task.alloc().pool().run(move || files::write(&sandbox, &output, random)).await.map_err(shutting_down)?.map(drop)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{AllocatedResources, Text};
+use nomadd_model::{AllocatedResources, SharedStr};
 
 /// The addresses of a network namespace. A missing one is empty.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +20,7 @@ pub struct Addresses {
     /// The ports of the allocation, with the host's current addresses.
     pub resources: Arc<AllocatedResources>,
     /// The task, whose own `network` block may define ports too.
-    pub task: Option<Text>,
+    pub task: Option<SharedStr>,
     /// The network of the allocation, if it has its own.
     pub alloc: Option<NamespaceAddresses>,
     /// The network of the task's container, if it has its own.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_discovery::upstream::{AgentCheck, AgentService, CheckTarget, Consul, DesiredServices, Registrar};
-use nomadd_model::{InstanceCheck, Provider, Redacted, TaskEventKind, Text};
+use nomadd_model::{InstanceCheck, Provider, Redacted, SharedStr, TaskEventKind};
 use tokio::time::{Instant, timeout};
 
 use crate::checks::spec::{CheckSpec, Probe, Tls};
-use crate::client::Inner;
+use crate::client::ClientInner;
 use crate::hooks::AllocHandle;
 use crate::services::spec::ServiceSpec;
 
@@ -19,10 +19,10 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Syncs Consul after each change of a service, and at intervals.
-pub async fn sync_loop(inner: Arc<Inner>, consul: Consul) {
+pub async fn sync_loop(inner: Arc<ClientInner>, consul: Consul) {
     let mut registrar = Registrar::new(consul, inner.context.identity.id);
     let (mut repair_at, mut last_error) = (Instant::now(), String::new());
-    let mut rejections = BTreeMap::<Text, String>::new();
+    let mut rejections = BTreeMap::<SharedStr, String>::new();
     loop {
         let desired = desired_services(&inner);
         let attempt = async {
@@ -56,13 +56,13 @@ pub async fn sync_loop(inner: Arc<Inner>, consul: Consul) {
                     tracing::warn!(%error, "cannot register services with Consul; retrying, and tasks keep running");
                 }
                 repair_at = Instant::now();
-                tokio::time::sleep(RETRY_INTERVAL + inner.context.runtime.seeds.jitter(RETRY_INTERVAL)).await;
+                tokio::time::sleep(RETRY_INTERVAL + inner.context.runtime.random.jitter(RETRY_INTERVAL)).await;
             }
         }
     }
 }
 
-fn desired_services(inner: &Inner) -> DesiredServices {
+fn desired_services(inner: &ClientInner) -> DesiredServices {
     let mut desired = DesiredServices::default();
     let allocations: Vec<_> = inner.lock_allocations().values().cloned().collect();
     for shared in allocations {

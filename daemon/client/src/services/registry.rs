@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
-    AllocCheckStatus, CheckState, InstanceCheck, MAX_REPORTED_CHECK_OUTPUT, Provider, ServiceInstance, Text, Time,
+    AllocCheckStatus, CheckState, InstanceCheck, MAX_REPORTED_CHECK_OUTPUT, Provider, ServiceInstance, SharedStr, Time,
     api_struct,
 };
 
@@ -26,7 +26,7 @@ api_struct! {
         /// Absent while the check is pending.
         pub state: Option<CheckState> = "State",
         /// The output at the last change of state.
-        pub output: Text = "Output",
+        pub output: SharedStr = "Output",
     }
 }
 
@@ -103,7 +103,7 @@ impl ServiceRegistry {
                 self.never_passed.insert(spec.id.clone());
             }
             let initial =
-                || CheckEntry { saved: SavedCheck { state: spec.initial, output: Text::default() }, latest: None };
+                || CheckEntry { saved: SavedCheck { state: spec.initial, output: SharedStr::default() }, latest: None };
             self.checks.insert(spec.id.clone(), existing.unwrap_or_else(initial));
         }
         self.owners.insert(owner.clone(), OwnerServices { job_version, services });
@@ -198,7 +198,7 @@ impl ServiceRegistry {
                     let status = AllocCheckStatus {
                         group: alloc_name.to_owned(),
                         service: service.instance.name.to_string(),
-                        task: owner.as_ref().map(Text::to_string).unwrap_or_default(),
+                        task: owner.as_ref().map(SharedStr::to_string).unwrap_or_default(),
                         ..check.status(spec)
                     };
                     statuses.insert(spec.id.clone(), status);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use nomadd_model::{Node, Provider, Service, ServiceCheck, ServiceExtras, ServiceInstance, Text};
+use nomadd_model::{Node, Provider, Service, ServiceCheck, ServiceExtras, ServiceInstance, SharedStr};
 use nomadd_rpc::AssignedAllocation;
 use sha2::{Digest as _, Sha256};
 
@@ -16,7 +16,7 @@ use crate::services::address::{AddressError, Addresses};
 const MIN_PERIOD: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// The owner of services: a task, or `None` for the group.
-pub type ServiceOwner = Option<Text>;
+pub type ServiceOwner = Option<SharedStr>;
 
 /// A service, resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -103,7 +103,7 @@ impl Workload<'_> {
     /// The services that can be registered, and the errors of the others.
     pub fn resolve(&self) -> (Vec<ServiceSpec>, Vec<ServiceError>) {
         let (mut services, mut errors) = (Vec::new(), Vec::new());
-        let mut seen = BTreeMap::<Text, usize>::new();
+        let mut seen = BTreeMap::<SharedStr, usize>::new();
         for block in service_blocks(self.assigned, self.owner) {
             let resolved = self.resolve_instance(block).and_then(|mut instance| {
                 // Services may share a name and a port and differ in their tags.
@@ -149,7 +149,8 @@ impl Workload<'_> {
             tagged_addresses: self.interpolate_map(&service.tagged_addresses),
             weights: service.weights.clone().filter(|weights| (weights.passing, weights.warning) != (1, 1)),
         };
-        let owner = self.owner.as_ref().map_or_else(|| format!("group-{}", allocation.task_group), Text::to_string);
+        let owner =
+            self.owner.as_ref().map_or_else(|| format!("group-{}", allocation.task_group), SharedStr::to_string);
         Ok(ServiceInstance {
             id: format!("_nomad-task-{}-{owner}-{name}-{label}", allocation.id).into(),
             name: name.into(),
@@ -271,7 +272,7 @@ impl Workload<'_> {
         Ok(Endpoint { host: non_empty_or(&host, "127.0.0.1").to_owned(), port })
     }
 
-    fn script_task(&self, task_name: &str) -> Option<Text> {
+    fn script_task(&self, task_name: &str) -> Option<SharedStr> {
         match (self.owner, job_and_group(self.assigned)?.1.tasks.as_slice()) {
             (Some(task), _) => Some(task.clone()),
             (None, [only]) if task_name.is_empty() => Some(only.name.clone()),

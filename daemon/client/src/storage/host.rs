@@ -42,7 +42,7 @@ impl Storage {
         self.runtime.tasks.spawn(TaskKind::Background, async move {
             let (mut failed, ()) = tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_plugins());
             storage.host_restored.send_replace(true);
-            let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.seeds, 0.25);
+            let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.random, 0.25);
             while !failed.is_empty() {
                 backoff.sleep().await;
                 failed = storage.restore_all(failed).await;

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use nomadd_client::{Client, ClientConfig, StartError, TunnelHandler};
 use nomadd_model::{
     AllocatedResources, AllocatedTaskResources, Allocation, AllocationId, Bytes, ClientStatus, DesiredStatus, Job,
-    JobType, RestartPolicy, Task, TaskGroup, Text, Time,
+    JobType, RestartPolicy, SharedStr, Task, TaskGroup, Time,
 };
 use nomadd_rpc::{
     AllocationUpdate, AssignedAllocation, InProcess, KnownAllocation, Method, NodeAllocationUpdateRequest,
@@ -429,7 +429,7 @@ pub fn allocation_with(
     let mut group = TaskGroup { name: "g".into(), count: 1, tasks, restart_policy, ..TaskGroup::default() };
     let mut allocation = Allocation {
         id: AllocationId::from_random(id),
-        name: Text::from("job.g[0]"),
+        name: SharedStr::from("job.g[0]"),
         namespace: "default".into(),
         job_id: "job".into(),
         job_create_index: u64::from(number),

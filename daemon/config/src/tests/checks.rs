@@ -4,7 +4,7 @@ use super::*;
 
 const BOTH_ROLES: &str = "data_dir = \"/opt/nomad\"\nserver { enabled = true }\nclient { enabled = true }\n";
 
-fn load_with(text: &str) -> Result<Loaded, Problems> {
+fn load_with(text: &str) -> Result<LoadedConfig, Problems> {
     load_files(&[("a.hcl", BOTH_ROLES), ("b.hcl", text)], "")
 }
 

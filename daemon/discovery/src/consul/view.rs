@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use nomadd_model::{CatalogNode, CheckState, InstanceCheck, NodeId, Text};
+use nomadd_model::{CatalogNode, CheckState, InstanceCheck, NodeId, SharedStr};
 use serde::Serialize;
 
 use crate::catalog::InstanceWithNode;
@@ -17,7 +17,7 @@ pub struct Node<'a> {
     address: &'a str,
     datacenter: &'a str,
     tagged_addresses: BTreeMap<&'a str, &'a str>,
-    meta: &'a BTreeMap<Text, Text>,
+    meta: &'a BTreeMap<SharedStr, SharedStr>,
 }
 
 #[derive(Serialize)]
@@ -26,7 +26,7 @@ pub struct Service<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
-    tags: &'a [Text],
+    tags: &'a [SharedStr],
     address: &'a str,
     port: u16,
     meta: BTreeMap<&'a str, &'a str>,
@@ -64,7 +64,7 @@ pub struct Check<'a> {
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: &'a [Text],
+    service_tags: &'a [SharedStr],
     #[serde(rename = "Type")]
     kind: &'a str,
 }
@@ -88,11 +88,11 @@ pub struct CatalogService<'a> {
     address: &'a str,
     datacenter: &'a str,
     tagged_addresses: BTreeMap<&'a str, &'a str>,
-    node_meta: &'a BTreeMap<Text, Text>,
+    node_meta: &'a BTreeMap<SharedStr, SharedStr>,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: &'a [Text],
+    service_tags: &'a [SharedStr],
     service_address: &'a str,
     service_port: u16,
     service_meta: BTreeMap<&'a str, &'a str>,

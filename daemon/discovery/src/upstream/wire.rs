@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nomadd_model::spec::ServiceWeights;
 use nomadd_model::{
     CatalogNode, CheckState, DataValue, InstanceCheck, NodeId, Provider, ServiceExtras, ServiceInstance,
-    ServiceRegistrationStub, Text, api_struct,
+    ServiceRegistrationStub, SharedStr, api_struct,
 };
 use sha2::{Digest as _, Sha256};
 
@@ -28,18 +28,18 @@ api_struct! {
     /// A node of the catalog.
     pub struct Node {
         pub id: String = "ID",
-        pub name: Text = "Node",
-        pub address: Text = "Address",
-        pub datacenter: Text = "Datacenter",
-        pub meta: BTreeMap<Text, Text> = "Meta",
+        pub name: SharedStr = "Node",
+        pub address: SharedStr = "Address",
+        pub datacenter: SharedStr = "Datacenter",
+        pub meta: BTreeMap<SharedStr, SharedStr> = "Meta",
     }
 
     /// An instance of a service.
     pub struct Service {
-        pub id: Text = "ID",
-        pub name: Text = "Service",
-        pub tags: Vec<Text> = "Tags",
-        pub address: Text = "Address",
+        pub id: SharedStr = "ID",
+        pub name: SharedStr = "Service",
+        pub tags: Vec<SharedStr> = "Tags",
+        pub address: SharedStr = "Address",
         pub port: u16 = "Port",
         pub meta: BTreeMap<String, String> = "Meta",
         pub tagged_addresses: BTreeMap<String, Address> = "TaggedAddresses",
@@ -54,11 +54,11 @@ api_struct! {
 
     /// A check of an instance, or of its node.
     pub struct Check {
-        pub name: Text = "Name",
-        pub kind: Text = "Type",
+        pub name: SharedStr = "Name",
+        pub kind: SharedStr = "Type",
         pub status: String = "Status",
-        pub output: Text = "Output",
-        pub service_id: Text = "ServiceID",
+        pub output: SharedStr = "Output",
+        pub service_id: SharedStr = "ServiceID",
     }
 }
 

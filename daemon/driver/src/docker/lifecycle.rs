@@ -11,11 +11,12 @@ use async_trait::async_trait;
 use nomadd_model::Time;
 use nomadd_oci::image::Healthcheck;
 use nomadd_supervisor::exec::{ExecError, ExecRequest, ExecSession};
-use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, TaskConditions, Usage};
+use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, TaskWarnings, Usage};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// The file in the container's directory. Its name is part of the on-disk format.
+/// The file in the container's directory that stores the [`ImageLifecycle`]. Release 0.1 chose the name, which is part
+/// of the on-disk format.
 const LIFECYCLE_FILE: &str = "care.json";
 
 /// The stored settings.
@@ -114,8 +115,8 @@ impl Process for ContainerProcess {
         self.inner.pid()
     }
 
-    fn conditions(&self) -> watch::Receiver<TaskConditions> {
-        self.inner.conditions()
+    fn warnings(&self) -> watch::Receiver<TaskWarnings> {
+        self.inner.warnings()
     }
 
     async fn destroy(&self) {

@@ -25,7 +25,7 @@ use super::{capability, devices, remote, seccomp, user, volume};
 use crate::isolation::{self, sort_outermost_first, volume_mounts};
 use crate::registry::PrepareError;
 use crate::schema::ConfigReader;
-use crate::task::{SignalSource, TaskContext};
+use crate::task::{KillSignalOrigin, TaskContext};
 
 /// The default `PATH`, if neither the image nor the task sets one.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -62,7 +62,7 @@ impl SpecInputs<'_> {
             mut log,
             state_directory,
             kill_signal,
-            signal_source,
+            kill_signal_origin,
             kill_timeout,
         } = task;
         let config = self.config;
@@ -140,7 +140,7 @@ impl SpecInputs<'_> {
         self.apply_cpu_limit(&mut limits)?;
         self.apply_logging(&mut log)?;
         self.write_labels(container_directory, &labels)?;
-        let lifecycle = self.lifecycle(signal_source, default_env)?;
+        let lifecycle = self.lifecycle(kill_signal_origin, default_env)?;
         lifecycle.write(container_directory).map_err(|error| self.host_error("save the health check of", &error))?;
         Ok(ProcessSpec {
             id,
@@ -166,10 +166,10 @@ impl SpecInputs<'_> {
     }
 
     /// Collects the image settings that apply while the container runs.
-    fn lifecycle(&self, signal_source: SignalSource, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
+    fn lifecycle(&self, signal_source: KillSignalOrigin, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
         let (config, image) = (self.config, self.image);
-        let image_signal =
-            Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_source == SignalSource::Driver);
+        let image_signal = Some(image.stop_signal.as_str())
+            .filter(|name| !name.is_empty() && signal_source == KillSignalOrigin::Driver);
         let parse_signal = |name: &str| {
             signals::number(name).ok_or_else(|| PrepareError::Image {
                 operation: "use",

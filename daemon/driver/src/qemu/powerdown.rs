@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use nomadd_model::Time;
 use nomadd_supervisor::exec::{ExecError, ExecRequest, ExecSession};
-use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, TaskConditions, Usage};
+use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, TaskWarnings, Usage};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -99,8 +99,8 @@ impl Process for VmProcess {
         self.inner.pid()
     }
 
-    fn conditions(&self) -> watch::Receiver<TaskConditions> {
-        self.inner.conditions()
+    fn warnings(&self) -> watch::Receiver<TaskWarnings> {
+        self.inner.warnings()
     }
 
     async fn destroy(&self) {

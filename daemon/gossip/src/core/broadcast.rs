@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 use crate::identity::{Identity, MAX_NAME_LENGTH};
 use crate::wire::{Announcement, BroadcastKind, MAX_TAGS_SIZE, Version, decode, tags_length};
@@ -26,7 +26,7 @@ enum AnnouncementKind {
 /// The name, kind and version of an announcement.
 #[derive(Clone, Debug)]
 pub struct BroadcastKey {
-    name: Text,
+    name: SharedStr,
     kind: AnnouncementKind,
     version: Version,
 }
@@ -39,7 +39,7 @@ impl foca::Invalidates for BroadcastKey {
 
 #[derive(Debug, Default)]
 struct InboxState {
-    versions: BTreeMap<(Text, AnnouncementKind), Version>,
+    versions: BTreeMap<(SharedStr, AnnouncementKind), Version>,
     queue: Vec<Announcement>,
 }
 
@@ -60,7 +60,7 @@ impl Inbox {
         std::mem::take(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).queue)
     }
     /// Forgets the names for which `keep` returns false.
-    pub fn retain(&self, keep: impl Fn(&Text) -> bool) {
+    pub fn retain(&self, keep: impl Fn(&SharedStr) -> bool) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.versions.retain(|(name, _), _| keep(name));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use foca::OwnedNotification;
-use nomadd_model::{Text, Time};
+use nomadd_model::{SharedStr, Time};
 use rand::RngExt as _;
 
 use super::table::Record;
@@ -198,7 +198,7 @@ impl Core {
         }
     }
 
-    fn apply_force_leave(&mut self, now: Now, name: &Text, generation: u64, prune: Prune) {
+    fn apply_force_leave(&mut self, now: Now, name: &SharedStr, generation: u64, prune: Prune) {
         let since = self.monotonic_wall_time(now);
         let Some(record) = self.table.get(name).filter(|record| record.identity.generation <= generation) else {
             return;
@@ -216,7 +216,7 @@ impl Core {
 
     /// Refutes wrong tags that others attribute to this generation by broadcasting a higher version. Tags of other
     /// generations are ignored.
-    fn on_local_tags(&mut self, version: Version, tags: &BTreeMap<Text, Text>) {
+    fn on_local_tags(&mut self, version: Version, tags: &BTreeMap<SharedStr, SharedStr>) {
         let Some(local_record) = self.table.get(&self.identity.name) else { return };
         let is_consistent =
             version < local_record.version || (version == local_record.version && *tags == local_record.tags);
@@ -243,7 +243,7 @@ impl Core {
     }
 
     /// Replaces this member's tags.
-    pub fn set_tags(&mut self, now: Now, tags: BTreeMap<Text, Text>) -> Result<(), TagsError> {
+    pub fn set_tags(&mut self, now: Now, tags: BTreeMap<SharedStr, SharedStr>) -> Result<(), TagsError> {
         check_tags(&tags)?;
         let name = self.identity.name.clone();
         if self.table.get(&name).is_some_and(|local_record| local_record.tags == tags) {
@@ -260,7 +260,7 @@ impl Core {
 
     /// Marks a failed member as left, or prunes it, on all members. A live member is only marked for
     /// [`FORCE_LEAVE_TTL`], in case it fails in that time.
-    pub fn force_leave(&mut self, now: Now, name: &Text, prune: Prune) -> Result<(), ForceLeaveError> {
+    pub fn force_leave(&mut self, now: Now, name: &SharedStr, prune: Prune) -> Result<(), ForceLeaveError> {
         let Some(record) = self.table.get(name) else {
             return match self.table.tombstone(name) {
                 Some(_) => Ok(()),
@@ -366,7 +366,7 @@ impl Core {
 }
 
 /// Whether tags fit into a packet.
-pub fn check_tags(tags: &BTreeMap<Text, Text>) -> Result<(), TagsError> {
+pub fn check_tags(tags: &BTreeMap<SharedStr, SharedStr>) -> Result<(), TagsError> {
     match tags_length(tags) {
         size if size > MAX_TAGS_SIZE => Err(TagsError::TooLarge { size, max: MAX_TAGS_SIZE }),
         _ => Ok(()),

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nomadd_model::{Text, Time};
+use nomadd_model::{SharedStr, Time};
 
 use crate::identity::Identity;
 use crate::member::{Member, Prune, Status};
@@ -24,7 +24,7 @@ pub struct Record {
     pub status: Status,
     pub since: Time,
     pub version: Version,
-    pub tags: BTreeMap<Text, Text>,
+    pub tags: BTreeMap<SharedStr, SharedStr>,
     /// A pending force-leave and its time (`Now::monotonic`). It takes effect if the member is found down soon afterwards.
     pub force_leave: Option<(Prune, Duration)>,
 }
@@ -39,8 +39,8 @@ pub struct Tombstone {
 /// The member list.
 #[derive(Debug, Default)]
 pub struct Table {
-    records: BTreeMap<Text, Record>,
-    tombstones: BTreeMap<Text, Tombstone>,
+    records: BTreeMap<SharedStr, Record>,
+    tombstones: BTreeMap<SharedStr, Tombstone>,
     revision: u64,
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::member::Dropped;
+use crate::member::DroppedPackets;
 use crate::seal::DecryptError;
 
 /// Monotonic counters.
@@ -49,9 +49,9 @@ impl Counters {
     }
 
     /// Adds these counters to the core's.
-    pub fn dropped(&self, core: Dropped) -> Dropped {
+    pub fn dropped(&self, core: DroppedPackets) -> DroppedPackets {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Dropped {
+        DroppedPackets {
             foreign: core.foreign + load(&self.foreign),
             wrong_key: core.wrong_key + load(&self.wrong_key),
             unencrypted: core.unencrypted + load(&self.unencrypted),

@@ -72,7 +72,7 @@ async fn join_address(shared: &Arc<PoolState>, address: SocketAddr) -> Result<us
 /// Retries the peers of the previous run until this member is in a pool.
 pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
     let mut backoff =
-        nomadd_runtime::Backoff::new(Duration::from_secs(1), MAX_BACKOFF).with_jitter(&shared.runtime.seeds, 0.25);
+        nomadd_runtime::Backoff::new(Duration::from_secs(1), MAX_BACKOFF).with_jitter(&shared.runtime.random, 0.25);
     loop {
         for peer in &peers {
             match join_address(&shared, *peer).await {

@@ -46,7 +46,7 @@ impl PoolCredentials {
 
 /// What a server sends to a subscribed node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Push {
+pub enum ServerPush {
     /// Sent at once, when the credentials change, and periodically.
     Pool {
         /// The current credentials.
@@ -89,7 +89,7 @@ pub enum ProbeResult {
     NoResponse,
 }
 
-/// A witness's response to `Push::Probe`.
+/// A witness's response to `ServerPush::Probe`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WitnessReport {
     /// The witness.

@@ -9,7 +9,7 @@ fn root_key(seed: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
 }
 
-fn server_key(seed: u8) -> GossipKey {
+fn server_gossip_key(seed: u8) -> GossipKey {
     use base64::Engine as _;
     GossipKey::from_base64(&base64::engine::general_purpose::STANDARD.encode([seed; 32])).unwrap()
 }
@@ -18,7 +18,7 @@ fn credentials(keys: &[GossipKey], server: Option<ServerRecord>) -> PoolCredenti
     PoolCredentials::derive(keys, vec![Bytes(root_key(1).public_key().as_ref().to_vec())], server)
 }
 
-fn record(pool: &HostPool, key: &Ed25519KeyPair) -> Option<ServerRecord> {
+fn record(pool: &HostGossipPool, key: &Ed25519KeyPair) -> Option<ServerRecord> {
     let name = pool.0.local.member_name();
     let sign = |message: &[u8]| Some(key.sign(message).as_ref().to_vec());
     ServerRecord::signed("global", &name, pool.address(), &format!("{name}:4647"), sign)
@@ -30,7 +30,7 @@ async fn bind_sockets() -> (Sockets, SocketAddr) {
     (sockets, address)
 }
 
-fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostPool {
+fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostGossipPool {
     let is_server = name.starts_with("server");
     let local = LocalHost {
         name: name.to_owned(),
@@ -40,10 +40,10 @@ fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostPool {
         server_id: is_server.then(|| name.to_owned()),
         node_id: (!is_server).then(|| name.to_owned()),
     };
-    HostPool::new(local, sockets, advertise, Timing::for_tests(), Runtime::real(1))
+    HostGossipPool::new(local, sockets, advertise, Timing::for_tests(), Runtime::real(1))
 }
 
-async fn host(name: &str) -> HostPool {
+async fn host(name: &str) -> HostGossipPool {
     let (sockets, address) = bind_sockets().await;
     host_on(name, sockets, address)
 }
@@ -57,13 +57,13 @@ async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
 }
 
-fn roles(pool: &HostPool) -> Vec<String> {
+fn roles(pool: &HostGossipPool) -> Vec<String> {
     pool.hosts().into_iter().map(|host| format!("{} {}", host.name, host.role)).collect()
 }
 
 #[tokio::test]
 async fn server_role_requires_a_record_signed_with_a_root_key() {
-    let keys = [server_key(7)];
+    let keys = [server_gossip_key(7)];
     let [server, client, self_signed, impersonator] =
         [host("server").await, host("client").await, host("self-signed").await, host("impersonator").await];
     let genuine = record(&server, &root_key(1));
@@ -80,7 +80,7 @@ async fn server_role_requires_a_record_signed_with_a_root_key() {
 
     // A new client needs no key to locate servers, and a registered client rejects records that no root key signed.
     let verify_keys = client.credentials().verify_keys;
-    let locate_via = async |pool: &HostPool| locate(&pool.address().to_string()).await.unwrap();
+    let locate_via = async |pool: &HostGossipPool| locate(&pool.address().to_string()).await.unwrap();
     wait_until(async || locate_via(&client).await.trusted_addresses("global", &[]) == ["server:4647"]).await;
     wait_until(async || locate_via(&self_signed).await.trusted_addresses("global", &verify_keys) == ["server:4647"])
         .await;
@@ -90,18 +90,18 @@ async fn server_role_requires_a_record_signed_with_a_root_key() {
 #[tokio::test]
 async fn pool_keys_derive_from_server_keys_and_members_cannot_change_them() {
     let (first, second) = (host("first").await, host("second").await);
-    assert_ne!(server_key(7).for_host_pool(), server_key(7));
-    first.apply(credentials(&[server_key(7)], None)).await.unwrap();
-    for other_keys in [vec![], vec![server_key(8)]] {
+    assert_ne!(server_gossip_key(7).for_host_pool(), server_gossip_key(7));
+    first.apply(credentials(&[server_gossip_key(7)], None)).await.unwrap();
+    for other_keys in [vec![], vec![server_gossip_key(8)]] {
         second.apply(credentials(&other_keys, None)).await.unwrap();
         assert!(!second.join(&[first.address()]).await);
     }
-    second.apply(credentials(&[server_key(7), server_key(8)], None)).await.unwrap();
+    second.apply(credentials(&[server_gossip_key(7), server_gossip_key(8)], None)).await.unwrap();
     wait_until(async || second.join(&[first.address()]).await).await;
 
-    let report = second.gossip().unwrap().keyring_install(&server_key(9).to_base64()).await.unwrap();
+    let report = second.gossip().unwrap().keyring_install(&server_gossip_key(9).to_base64()).await.unwrap();
     assert!(report.errors.contains_key("first"), "{report:?}");
-    assert_eq!(first.gossip().unwrap().keyring().unwrap().keys(), [server_key(7).for_host_pool()]);
+    assert_eq!(first.gossip().unwrap().keyring().unwrap().keys(), [server_gossip_key(7).for_host_pool()]);
 }
 
 #[tokio::test]

@@ -15,13 +15,13 @@ use crate::Timing;
 use crate::codec::Codec;
 use crate::core::{Action, Core, ENVELOPE_BYTES, ExchangeReason, Now};
 use crate::identity::Identity;
-use crate::seal::OVERHEAD;
+use crate::seal::ENCRYPTION_OVERHEAD;
 use crate::wire::{Entry, Request, Response, State, encode};
 
 /// The IPv4 and UDP headers.
 const UDP_HEADERS: usize = 28;
 /// The IPv4 and TCP headers of the twelve segments of an exchange, its two greetings, and the framing of its two messages.
-const TCP_EXCHANGE_OVERHEAD: usize = 12 * 52 + 2 * (20 + OVERHEAD) + 2 * (5 + OVERHEAD);
+const TCP_EXCHANGE_OVERHEAD: usize = 12 * 52 + 2 * (20 + ENCRYPTION_OVERHEAD) + 2 * (5 + ENCRYPTION_OVERHEAD);
 /// The time for the member's own announcements to end.
 const WARM_UP: Duration = Duration::from_secs(120);
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(600);
@@ -46,7 +46,11 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
                     sequence += 1;
                     let reply = acknowledge(&packet, sequence);
                     reply.iter().for_each(|reply| core.handle_packet(now(monotonic), reply));
-                    [Some(packet), reply].iter().flatten().map(|packet| packet.len() + OVERHEAD + UDP_HEADERS).sum()
+                    [Some(packet), reply]
+                        .iter()
+                        .flatten()
+                        .map(|packet| packet.len() + ENCRYPTION_OVERHEAD + UDP_HEADERS)
+                        .sum()
                 }
                 Action::Exchange { request: request @ Request::Digest { .. }, .. } => {
                     let in_sync = Response::Differs { buckets: Vec::new(), entries: Vec::new() };

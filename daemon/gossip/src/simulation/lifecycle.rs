@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 use super::{Simulation, address, name};
 use crate::error::ForceLeaveError;
@@ -11,7 +11,7 @@ use crate::member::{Prune, Status};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn tags_of<'a>(sim: &'a Simulation, host: usize, member: &str) -> &'a BTreeMap<Text, Text> {
+fn tags_of<'a>(sim: &'a Simulation, host: usize, member: &str) -> &'a BTreeMap<SharedStr, SharedStr> {
     &sim.hosts[host].core.table().get(member).unwrap().tags
 }
 
@@ -127,7 +127,7 @@ fn force_leave_before_failure_detection_applies_despite_clock_steps() {
 fn live_member_is_reported_as_leaving_for_a_minute_after_force_leave() {
     for target in [2, 3] {
         let mut sim = Simulation::with_joined_members(15, 5);
-        let target = Text::from(name(target));
+        let target = SharedStr::from(name(target));
         let all_report = |sim: &Simulation, expected: Status| {
             sim.hosts.iter().all(|host| {
                 let member = host.core.table().members().into_iter().find(|member| member.name == target).unwrap();

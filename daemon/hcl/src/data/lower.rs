@@ -41,7 +41,7 @@ impl Lowerer<'_> {
                 }
                 Item::Block(block) => {
                     let depth = depth + 1 + block.labels.len();
-                    self.check_depth(depth, block.brace)?;
+                    self.check_depth(depth, block.brace_span)?;
                     let position = self.position(block.kind_span);
                     let mut node = Node::Block(self.body(&block.body, depth)?);
                     for label in block.labels.iter().rev() {

@@ -93,9 +93,9 @@ fn deep_nesting_is_refused() {
 #[test]
 fn both_parsers_give_the_same_tree() {
     let hcl2 = "a = \"x\\ty\"\nb = -2\nc \"l\" {\n  d = [1, { e = true }]\n}\nf = <<-EOF\n  one\n\n   two\n  EOF\n";
-    assert!(native::parse_body(hcl2).is_ok());
+    assert!(hcl2::parse_body(hcl2).is_ok());
     let hcl1_text = format!("\"z\" = 1\n{hcl2}");
-    assert!(native::parse_body(&hcl1_text).is_err());
+    assert!(hcl2::parse_body(&hcl1_text).is_err());
     assert_eq!(parse_and_render(&hcl1_text), parse_and_render(&format!("z = 1\n{hcl2}")));
     assert_eq!(parse_and_render(&hcl2.replace('\n', "\r\n")), parse_and_render(hcl2));
     assert_eq!(parse_and_render(&format!("# comment\n{hcl2}").replace('\n', "\r")), parse_and_render(hcl2));

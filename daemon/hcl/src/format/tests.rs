@@ -49,5 +49,5 @@ fn hcl1_is_formatted_too() {
 #[test]
 fn a_syntax_error_has_its_position() {
     let error = format("x.hcl", "a = 1\nb {\n").unwrap_err();
-    assert!(error.headline().starts_with("x.hcl:2,3-4: Unclosed configuration block"), "{error}");
+    assert!(error.one_line().starts_with("x.hcl:2,3-4: Unclosed configuration block"), "{error}");
 }

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use nomadd_acl::Capability;
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 use super::Authorization;
 use crate::error::ApiError;
@@ -13,11 +13,11 @@ use crate::route::{Access, AnyOf};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subject {
     /// The namespace of the query, or of the object in the path.
-    pub namespace: Text,
+    pub namespace: SharedStr,
     /// The job of that object.
-    pub job: Text,
+    pub job: SharedStr,
     /// The name or ID in the path.
-    pub name: Text,
+    pub name: SharedStr,
 }
 
 /// Nomad's "Permission denied" error, followed by the missing permission.

@@ -77,7 +77,7 @@ impl<'a> WriteRequest<'a> {
 
     async fn forward_or_fail(self, error: EndpointError) -> ApiResult {
         let Self { app, mut req, body, .. } = self;
-        if error.status != acl::MISDIRECTED {
+        if error.status != acl::MISDIRECTED_REQUEST {
             return Err(error.into());
         }
         // Two regions that each consider the other authoritative must not forward a request back and forth.

@@ -37,26 +37,26 @@ const NO_WEBSOCKET_ERROR: &str = "websocket connection not found in context";
 api_struct! {
     /// A frame in either direction.
     pub struct Frame {
-        pub stdin: Option<Chunk> = "stdin" [omit],
-        pub tty_size: Option<Size> = "tty_size" [omit],
-        pub stdout: Option<Chunk> = "stdout" [omit],
-        pub stderr: Option<Chunk> = "stderr" [omit],
-        pub exited: bool = "exited" [omit],
-        pub result: Option<ExitResult> = "result" [omit],
+        pub stdin: Option<Chunk> = "stdin" [omit_empty],
+        pub tty_size: Option<Size> = "tty_size" [omit_empty],
+        pub stdout: Option<Chunk> = "stdout" [omit_empty],
+        pub stderr: Option<Chunk> = "stderr" [omit_empty],
+        pub exited: bool = "exited" [omit_empty],
+        pub result: Option<ExitResult> = "result" [omit_empty],
     }
     /// A chunk of a stream, or its end.
     pub struct Chunk {
-        pub data: Bytes = "data" [omit],
-        pub close: bool = "close" [omit],
+        pub data: Bytes = "data" [omit_empty],
+        pub close: bool = "close" [omit_empty],
     }
     /// The size of the client's terminal.
     pub struct Size {
-        pub height: u64 = "height" [omit],
-        pub width: u64 = "width" [omit],
+        pub height: u64 = "height" [omit_empty],
+        pub width: u64 = "width" [omit_empty],
     }
     /// The command's exit status.
     pub struct ExitResult {
-        pub exit_code: i64 = "exit_code" [omit],
+        pub exit_code: i64 = "exit_code" [omit_empty],
     }
 }
 

@@ -6,7 +6,7 @@ mod write;
 
 use nomadd_acl::Capability;
 use nomadd_jobspec::{Dialect, Options, Source, Variables};
-use nomadd_model::{JobRegisterRequest, JobValidateRequest, JobsParseRequest, Text};
+use nomadd_model::{JobRegisterRequest, JobValidateRequest, JobsParseRequest, SharedStr};
 use nomadd_server::jobs;
 use nomadd_state::Table;
 
@@ -50,7 +50,7 @@ async fn list(app: &App, req: ApiRequest) -> ApiResult {
             visible,
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
-            |token| token.split_once('.').map(|(namespace, id)| (Text::from(namespace), Text::from(id))),
+            |token| token.split_once('.').map(|(namespace, id)| (SharedStr::from(namespace), SharedStr::from(id))),
             |paging, job| paging.matches_filter(&***job, nomadd_model::Job::FIELDS),
             |job| view::job_stub(state, job, with_meta),
         )?;
@@ -108,12 +108,12 @@ pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
             request.job_hcl.len()
         )));
     }
-    let (now, seed) = (app.runtime.clock.now(), app.runtime.seeds.seed());
+    let (now, seed) = (app.runtime.clock.now(), app.runtime.random.next_u64());
     let parsed = app.runtime.pool.run(move || {
         let variables = Variables { inline: request.variables, ..Variables::default() };
         let options = Options { variables, strict: true, dialect: Dialect::Auto, files: None, now, seed };
         let source = Source { name: "input.hcl", text: &request.job_hcl };
-        let mut job = nomadd_jobspec::parse(source, &options).map_err(|errors| errors.headlines())?.job;
+        let mut job = nomadd_jobspec::parse(source, &options).map_err(|errors| errors.one_line_messages())?.job;
         if request.canonicalize {
             job.check_names().map_err(|too_long| too_long.to_string())?;
             job.fill_defaults();

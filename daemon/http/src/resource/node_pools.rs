@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 use nomadd_acl::{Capability, Level, PoolCapability};
-use nomadd_model::{NodeId, NodePool, Text};
+use nomadd_model::{NodeId, NodePool, SharedStr};
 use nomadd_server::node_pools;
 use nomadd_state::{Table, WatchKey};
 
@@ -126,7 +126,7 @@ pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
             state.jobs().filter(|job| scope.includes(&job.namespace) && job.node_pool == name),
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
-            |token| token.split_once('.').map(|(namespace, id)| (Text::from(namespace), Text::from(id))),
+            |token| token.split_once('.').map(|(namespace, id)| (SharedStr::from(namespace), SharedStr::from(id))),
             |paging, job| paging.matches_filter(&***job, nomadd_model::Job::FIELDS),
             |job| view::job_stub(state, job, false),
         )?;

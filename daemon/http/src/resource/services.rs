@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::Method;
 use nomadd_model::{
     AllocationId, NodeStatus, Provider, ServiceDetail, ServiceInstance, ServiceRegistration,
-    ServiceRegistrationListStub, ServiceRegistrationStub, Text,
+    ServiceRegistrationListStub, ServiceRegistrationStub, SharedStr,
 };
 use nomadd_state::{ServiceKey, State, Table, WatchKey};
 use serde::Serialize;
@@ -84,7 +84,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let (selection, scope) = (ProviderSelection::from_request(&req)?, req.scope());
     blocking::list(app, &req, "services", &[Table::Services], |state| {
-        let mut namespaces: BTreeMap<Text, BTreeMap<Text, BTreeSet<Text>>> = BTreeMap::new();
+        let mut namespaces: BTreeMap<SharedStr, BTreeMap<SharedStr, BTreeSet<SharedStr>>> = BTreeMap::new();
         for instance in state.services() {
             if selection.includes(instance.provider) && scope.includes(&instance.namespace) {
                 namespaces
@@ -95,7 +95,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
                     .extend(instance.tags);
             }
         }
-        let to_stub = |(name, tags): (Text, BTreeSet<Text>)| ServiceRegistrationStub {
+        let to_stub = |(name, tags): (SharedStr, BTreeSet<SharedStr>)| ServiceRegistrationStub {
             service_name: name.to_string(),
             tags: tags.iter().map(ToString::to_string).collect(),
         };

@@ -4,7 +4,7 @@ use axum::http::{Method, StatusCode};
 use nomadd_acl::VariableCapability::{self, Destroy, List, Read, Write};
 use nomadd_model::{Variable, VariableLock, VariableMetadata};
 use nomadd_server::variables::{self, WriteOutcome};
-use nomadd_state::{JobKey, Table, WatchKey};
+use nomadd_state::{NamespacedKey, Table, WatchKey};
 
 use crate::app::App;
 use crate::authorize::denied;
@@ -65,7 +65,7 @@ pub async fn handle(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     }
     req.require_get()?;
     require_capability(&req, &namespace, path, Read)?;
-    let key = WatchKey::Variable(JobKey { namespace: namespace.clone(), id: path.into() });
+    let key = WatchKey::Variable(NamespacedKey { namespace: namespace.clone(), id: path.into() });
     let (meta, found) = blocking::query(app, &req, &[key], |state| {
         let found = variables::read(server, &caller, state, &namespace, path)?;
         Ok((found.as_ref().map_or_else(|| state.table_index(Table::Variables), |found| found.modify_index), found))

@@ -6,7 +6,7 @@ pub mod plugins;
 
 use nomadd_acl::Capability::{CsiListVolume, CsiMountVolume, CsiReadVolume, HostVolumeRead, ListJobs};
 use nomadd_acl::Level;
-use nomadd_server::volumes::Force;
+use nomadd_server::volumes::NodeConfirmation;
 
 use crate::app::App;
 use crate::authorize::{Subject, decide};
@@ -43,8 +43,8 @@ fn require_plugin(req: &ApiRequest) -> Result<(), ApiError> {
     decide(Access::Plugin(Level::Read), &Subject::default(), &req.authorization)
 }
 
-fn force_from_query(req: &ApiRequest) -> Result<Force, ApiError> {
-    Ok(if req.flag("force")? { Force::SkipNode } else { Force::RequireNode })
+fn force_from_query(req: &ApiRequest) -> Result<NodeConfirmation, ApiError> {
+    Ok(if req.flag("force")? { NodeConfirmation::Skipped } else { NodeConfirmation::Required })
 }
 
 /// Whether a value matches a query parameter; an absent parameter matches everything.

@@ -4,15 +4,15 @@ use nomadd_model::value::Duration;
 use serde_json::{Map, Value as Json};
 
 use super::Decoder;
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::schema::{Argument, Kind};
 use crate::source::Span;
 use crate::tree::{self, Expression};
 use crate::value::{Value, number_to_json};
 
 impl Decoder<'_, '_> {
-    pub(super) fn unsuitable_value(&self, expression: &Expression, expected: &str) -> Problem {
-        Problem::new(
+    pub(super) fn unsuitable_value(&self, expression: &Expression, expected: &str) -> RawDiagnostic {
+        RawDiagnostic::new(
             self.inside_quotes(expression.span),
             "Unsuitable value type",
             format!("Unsuitable value: {expected}"),
@@ -51,8 +51,8 @@ impl Decoder<'_, '_> {
         if value.is_null() {
             return Ok(Json::Null);
         }
-        self.evaluator.charge(expression.span, value.size())?;
-        let name = argument.hcl;
+        self.evaluator.charge_budget(expression.span, value.size())?;
+        let name = argument.hcl_name;
         let type_error = |expected: &str| {
             let actual = match value {
                 Value::Text(text) if text.starts_with("${") => {

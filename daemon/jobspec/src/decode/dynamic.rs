@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_text::nearest;
 
 use super::BlockInstance;
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::{Evaluator, Scope};
 use crate::source::Span;
 use crate::tree::{self, Block, Body, Expression, Item, Label};
@@ -29,8 +29,8 @@ pub(super) struct DynamicBlock<'t> {
 impl<'t> DynamicBlock<'t> {
     pub(super) fn parse(block: &'t Block) -> ParseResult<Self> {
         let [label] = &*block.labels else {
-            let span = block.labels.get(1).map_or(block.brace, |label| label.span);
-            return Err(Problem::new(
+            let span = block.labels.get(1).map_or(block.brace_span, |label| label.span);
+            return Err(RawDiagnostic::new(
                 span,
                 "Invalid dynamic block",
                 "A dynamic block has one label: the type of the blocks that it generates.",
@@ -50,12 +50,12 @@ impl<'t> DynamicBlock<'t> {
                         if let Some(suggestion) = nearest(name, ["for_each", "iterator", "labels"]) {
                             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
-                        return Err(Problem::new(attribute.name_span, "Unsupported argument", detail));
+                        return Err(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
                     }
                 },
                 Item::Block(inner) if inner.kind == "content" && content.is_none() => content = Some(&inner.body),
                 Item::Block(inner) if inner.kind == "content" => {
-                    return Err(Problem::new(
+                    return Err(RawDiagnostic::new(
                         inner.kind_span,
                         "Extraneous dynamic content block",
                         "A dynamic block has one content block, and this is the second.",
@@ -66,20 +66,20 @@ impl<'t> DynamicBlock<'t> {
                         "Blocks of type {:?} are not expected here: put the generated body in the content block.",
                         inner.kind
                     );
-                    return Err(Problem::new(inner.kind_span, "Unsupported block type", detail));
+                    return Err(RawDiagnostic::new(inner.kind_span, "Unsupported block type", detail));
                 }
             }
         }
-        let head = block.head();
+        let head = block.header_span();
         let for_each = for_each.ok_or_else(|| {
-            Problem::new(
+            RawDiagnostic::new(
                 head,
                 "Missing required argument",
                 "The argument \"for_each\" is required, but no definition was found.",
             )
         })?;
         let content = content.ok_or_else(|| {
-            Problem::new(
+            RawDiagnostic::new(
                 head,
                 "Missing dynamic content block",
                 "A dynamic block needs a content block, which is the body of each generated block.",
@@ -90,7 +90,7 @@ impl<'t> DynamicBlock<'t> {
             kind: &label.text,
             kind_span: label.span,
             head,
-            brace: block.brace,
+            brace: block.brace_span,
             for_each,
             iterator,
             labels,
@@ -108,9 +108,9 @@ impl<'t> DynamicBlock<'t> {
                     format!("A list, set or map is required for for_each, but this is a {}.", other.type_name())
                 }
             };
-            return Err(Problem::new(self.for_each.span, "Invalid dynamic for_each value", detail));
+            return Err(RawDiagnostic::new(self.for_each.span, "Invalid dynamic for_each value", detail));
         };
-        evaluator.charge(self.for_each.span, 256 * pairs.len() as u64)?;
+        evaluator.charge_budget(self.for_each.span, 256 * pairs.len() as u64)?;
         let iterations = pairs.into_iter().map(|(key, value)| {
             let fields = [(Arc::from("key"), key), (Arc::from("value"), value)];
             [(Arc::clone(&self.iterator), Value::object(fields.into_iter().collect()))]
@@ -121,8 +121,8 @@ impl<'t> DynamicBlock<'t> {
     pub(super) fn labels(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> ParseResult<Vec<Label>> {
         let Some(expression) = self.labels else { return Ok(Vec::new()) };
         let value = evaluator.evaluate(expression, scope)?;
-        evaluator.charge(expression.span, value.size())?;
-        let invalid_label = |detail: &str| Problem::new(expression.span, "Invalid dynamic block label", detail);
+        evaluator.charge_budget(expression.span, value.size())?;
+        let invalid_label = |detail: &str| RawDiagnostic::new(expression.span, "Invalid dynamic block label", detail);
         let list =
             value.as_list().ok_or_else(|| invalid_label("The labels of a dynamic block are a list of strings."))?;
         let labels = list.items.iter().map(|item| {
@@ -139,7 +139,7 @@ impl<'t> DynamicBlock<'t> {
         BlockInstance {
             kind: self.kind,
             kind_span: self.kind_span,
-            head: self.head,
+            header_span: self.head,
             brace: self.brace,
             labels,
             body: self.content,
@@ -151,7 +151,7 @@ fn iterator_name(expression: &Expression) -> ParseResult<Arc<str>> {
     match &expression.kind {
         tree::Kind::Reference(reference) if reference.steps.is_empty() => Ok(Arc::clone(&reference.root)),
         tree::Kind::Text(name) => Ok(Arc::clone(name)),
-        _ => Err(Problem::new(
+        _ => Err(RawDiagnostic::new(
             expression.span,
             "Invalid expression",
             "A single name is required here: the variable that holds the current element.",

@@ -4,7 +4,7 @@ use serde_json::{Map, Value as Json};
 
 use super::dynamic::DynamicBlock;
 use super::{BlockInstance, Decoder, Dialect};
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::Scope;
 use crate::tree::{self, Attribute, Block, Body, Item};
 use crate::value::Value;
@@ -14,9 +14,9 @@ impl Decoder<'_, '_> {
         let mut map = Map::new();
         self.visit_map_items(body, scope, &mut |decoder, attribute, value| {
             let Some(text) = value.to_text() else {
-                let problem = decoder
+                let diagnostic = decoder
                     .unsuitable_value(&attribute.value, &format!("string required, but have {}", value.type_name()));
-                return decoder.report(problem);
+                return decoder.report(diagnostic);
             };
             map.insert(attribute.name.clone(), Json::String(text.to_string()));
         });
@@ -31,7 +31,7 @@ impl Decoder<'_, '_> {
             Ok(strings) => {
                 map.insert(attribute.name.clone(), strings);
             }
-            Err(problem) => decoder.report(problem),
+            Err(diagnostic) => decoder.report(diagnostic),
         });
         map
     }
@@ -51,15 +51,19 @@ impl Decoder<'_, '_> {
                 Item::Attribute(attribute) => match self.evaluator.evaluate(&attribute.value, scope) {
                     Ok(Value::Null) => {}
                     // Evaluating a reference is free, but its value is copied here, so it is charged.
-                    Ok(value) => match self.evaluator.charge(attribute.span, value.size()) {
+                    Ok(value) => match self.evaluator.charge_budget(attribute.span, value.size()) {
                         Ok(()) => visit(self, attribute, value),
-                        Err(problem) => self.report(problem),
+                        Err(diagnostic) => self.report(diagnostic),
                     },
-                    Err(problem) => self.report(problem),
+                    Err(diagnostic) => self.report(diagnostic),
                 },
                 Item::Block(block) => {
                     let detail = "Only arguments (name = value) are allowed here, not blocks.";
-                    self.report(Problem::new(block.kind_span, format!("Unexpected {:?} block", block.kind), detail));
+                    self.report(RawDiagnostic::new(
+                        block.kind_span,
+                        format!("Unexpected {:?} block", block.kind),
+                        detail,
+                    ));
                 }
             }
         }
@@ -77,8 +81,8 @@ impl Decoder<'_, '_> {
                 Item::Attribute(attribute) => match self.evaluator.evaluate(&attribute.value, scope) {
                     Ok(Value::Null) => {}
                     Ok(value) => {
-                        if let Err(problem) = self.evaluator.charge(attribute.span, value.size()) {
-                            return self.report_and_return(problem, map);
+                        if let Err(diagnostic) = self.evaluator.charge_budget(attribute.span, value.size()) {
+                            return self.report_and_return(diagnostic, map);
                         }
                         let json = value.to_json();
                         let is_object_literal =
@@ -88,11 +92,11 @@ impl Decoder<'_, '_> {
                             if is_object_literal { Json::Array(vec![json]) } else { json },
                         );
                     }
-                    Err(problem) => self.report(problem),
+                    Err(diagnostic) => self.report(diagnostic),
                 },
                 Item::Block(block) if block.kind == "dynamic" => {
-                    if let Err(problem) = self.expand_schemaless_dynamic(block, scope, &mut map) {
-                        self.report(problem);
+                    if let Err(diagnostic) = self.expand_schemaless_dynamic(block, scope, &mut map) {
+                        self.report(diagnostic);
                     }
                 }
                 Item::Block(block) => self.decode_schemaless_block(&BlockInstance::from_block(block), scope, &mut map),
@@ -101,8 +105,8 @@ impl Decoder<'_, '_> {
         map
     }
 
-    pub(super) fn report_and_return(&mut self, problem: Problem, map: Map<String, Json>) -> Map<String, Json> {
-        self.report(problem);
+    pub(super) fn report_and_return(&mut self, diagnostic: RawDiagnostic, map: Map<String, Json>) -> Map<String, Json> {
+        self.report(diagnostic);
         map
     }
 
@@ -127,8 +131,8 @@ impl Decoder<'_, '_> {
         scope: &Scope<'_>,
         map: &mut Map<String, Json>,
     ) {
-        if let Err(problem) = self.evaluator.charge(block.head, 512) {
-            return self.report(problem);
+        if let Err(diagnostic) = self.evaluator.charge_budget(block.header_span, 512) {
+            return self.report(diagnostic);
         }
         let body = Json::Object(self.decode_schemaless(block.body, scope));
         let value = block.labels.iter().rev().fold(body, |body, label| {

@@ -6,7 +6,7 @@ use nomadd_text::nearest;
 
 use super::{ALREADY_REPORTED, Evaluator, LocalState, MAX_RECURSION, Scope, UnknownNamePolicy};
 use crate::MAX_CANDIDATES;
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::source::Span;
 use crate::tree::{Kind, Reference, Step, StepKind};
 use crate::value::{ListKind, Value};
@@ -30,7 +30,7 @@ impl Evaluator<'_> {
             "local" if self.locals.borrow().is_some() => self.evaluate_local_reference(reference, span, scope),
             _ if self.unknown_names.get() == UnknownNamePolicy::Error => {
                 let detail = format!("Variables may not be used here, so {root:?} cannot be resolved.");
-                Err(Problem::new(span, "Variables not allowed", detail))
+                Err(RawDiagnostic::new(span, "Variables not allowed", detail))
             }
             _ => {
                 for step in &reference.steps {
@@ -44,10 +44,10 @@ impl Evaluator<'_> {
                             "{root} is known only where the task runs, so it can be indexed only by literal names \
                              and numbers."
                         );
-                        return Err(Problem::new(step.span, "Invalid index", detail));
+                        return Err(RawDiagnostic::new(step.span, "Invalid index", detail));
                     }
                 }
-                self.charge(span, 24)?;
+                self.charge_budget(span, 24)?;
                 Ok(Value::Text(Arc::clone(&reference.text)))
             }
         }
@@ -92,10 +92,10 @@ impl Evaluator<'_> {
         };
         match state {
             LocalState::Evaluated(value) => Ok(value),
-            LocalState::Failed => Err(Problem::new(span, ALREADY_REPORTED, "")),
+            LocalState::Failed => Err(RawDiagnostic::new(span, ALREADY_REPORTED, "")),
             LocalState::Evaluating => {
                 let detail = format!("The local value {name:?} depends on itself.");
-                Err(Problem::new(span, "Circular reference between locals", detail))
+                Err(RawDiagnostic::new(span, "Circular reference between locals", detail))
             }
             LocalState::Pending => {
                 set_state(LocalState::Evaluating);
@@ -104,12 +104,12 @@ impl Evaluator<'_> {
                         set_state(LocalState::Evaluated(value.clone()));
                         Ok(value)
                     }
-                    Err(problem) => {
+                    Err(diagnostic) => {
                         set_state(LocalState::Failed);
-                        if problem.summary != ALREADY_REPORTED {
-                            self.local_problems.borrow_mut().push(problem);
+                        if diagnostic.summary != ALREADY_REPORTED {
+                            self.local_problems.borrow_mut().push(diagnostic);
                         }
-                        Err(Problem::new(span, ALREADY_REPORTED, ""))
+                        Err(RawDiagnostic::new(span, ALREADY_REPORTED, ""))
                     }
                 }
             }
@@ -118,9 +118,9 @@ impl Evaluator<'_> {
 
     /// Discards errors from locals, so that `try` and `can` have no side effects.
     pub fn undo_local_problems(&self, keep_count: usize) {
-        let mut problems = self.local_problems.borrow_mut();
-        if problems.len() > keep_count {
-            problems.truncate(keep_count);
+        let mut diagnostics = self.local_problems.borrow_mut();
+        if diagnostics.len() > keep_count {
+            diagnostics.truncate(keep_count);
             if let Some(locals) = self.locals.borrow_mut().as_mut() {
                 for local in locals.values_mut().filter(|local| matches!(local.state, LocalState::Failed)) {
                     local.state = LocalState::Pending;
@@ -135,7 +135,7 @@ impl Evaluator<'_> {
                 StepKind::Attribute(name) => get_attribute(&value, name, step.span)?,
                 StepKind::Index(key) => {
                     let key = self.evaluate(key, scope)?;
-                    self.charge(step.span, key.size())?;
+                    self.charge_budget(step.span, key.size())?;
                     get_element(&value, &key, step.span)?
                 }
                 StepKind::FullSplat => return self.apply_splat(value, &steps[index + 1..], &[], step.span, scope),
@@ -166,14 +166,14 @@ impl Evaluator<'_> {
     ) -> ParseResult<Value> {
         let depth = self.depth.get();
         if depth >= MAX_RECURSION {
-            return Err(Problem::new(span, "Nesting too deep", "There are too many splat operators here."));
+            return Err(RawDiagnostic::new(span, "Nesting too deep", "There are too many splat operators here."));
         }
         let items = match &value {
             Value::Null => Vec::new(),
             Value::List(list) => list.items.clone(),
             other => vec![other.clone()],
         };
-        self.charge(span, 16 * items.len() as u64)?;
+        self.charge_budget(span, 16 * items.len() as u64)?;
         self.depth.set(depth + 1);
         let items: ParseResult<Vec<Value>> =
             items.into_iter().map(|item| self.apply_steps(item, per_element, scope)).collect();
@@ -187,12 +187,15 @@ impl Evaluator<'_> {
     }
 }
 
-fn missing_attribute<'n>(name: &str, span: Span, candidates: impl IntoIterator<Item = &'n str>) -> Problem {
-    let problem =
-        Problem::new(span, "Unsupported attribute", format!("This object does not have an attribute named {name:?}."));
+fn missing_attribute<'n>(name: &str, span: Span, candidates: impl IntoIterator<Item = &'n str>) -> RawDiagnostic {
+    let diagnostic = RawDiagnostic::new(
+        span,
+        "Unsupported attribute",
+        format!("This object does not have an attribute named {name:?}."),
+    );
     match nearest(name, candidates.into_iter().take(MAX_CANDIDATES)) {
-        Some(suggestion) => problem.with_hint(format!("did you mean {suggestion:?}?")),
-        None => problem,
+        Some(suggestion) => diagnostic.with_hint(format!("did you mean {suggestion:?}?")),
+        None => diagnostic,
     }
 }
 
@@ -212,22 +215,22 @@ fn get_attribute(value: &Value, name: &str, span: Span) -> ParseResult<Value> {
                 "A {} has no attributes: choose an element first, such as [0], or use [*] for all.",
                 value.type_name()
             );
-            Err(Problem::new(span, "Unsupported attribute", detail))
+            Err(RawDiagnostic::new(span, "Unsupported attribute", detail))
         }
-        Value::Null => Err(Problem::new(
+        Value::Null => Err(RawDiagnostic::new(
             span,
             "Attempt to get attribute from null value",
             "This is null, which has no attributes.",
         )),
         other => {
             let detail = format!("This is a {}, which has no attributes.", other.type_name());
-            Err(Problem::new(span, "Unsupported attribute", detail))
+            Err(RawDiagnostic::new(span, "Unsupported attribute", detail))
         }
     }
 }
 
 pub(crate) fn get_element(value: &Value, key: &Value, span: Span) -> ParseResult<Value> {
-    let invalid = |detail: String| Problem::new(span, "Invalid index", detail);
+    let invalid = |detail: String| RawDiagnostic::new(span, "Invalid index", detail);
     match value {
         Value::List(list) => {
             let Some(number) = key.to_number() else {
@@ -254,15 +257,17 @@ pub(crate) fn get_element(value: &Value, key: &Value, span: Span) -> ParseResult
             match map.items.get(&key) {
                 Some(item) => Ok(item.clone()),
                 None => {
-                    let problem = invalid(format!("There is no element named {key:?}."));
+                    let diagnostic = invalid(format!("There is no element named {key:?}."));
                     Err(match nearest(&key, map.items.keys().map(|key| &**key).take(MAX_CANDIDATES)) {
-                        Some(suggestion) => problem.with_hint(format!("did you mean {suggestion:?}?")),
-                        None => problem,
+                        Some(suggestion) => diagnostic.with_hint(format!("did you mean {suggestion:?}?")),
+                        None => diagnostic,
                     })
                 }
             }
         }
-        Value::Null => Err(Problem::new(span, "Attempt to index null value", "This is null, which has no elements.")),
+        Value::Null => {
+            Err(RawDiagnostic::new(span, "Attempt to index null value", "This is null, which has no elements."))
+        }
         other => Err(invalid(format!("This is a {}, which has no elements.", other.type_name()))),
     }
 }

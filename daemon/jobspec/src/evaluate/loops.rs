@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use super::{Evaluator, Scope};
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::source::Span;
 use crate::tree::{Expression, For, Part, TemplateFor};
 use crate::value::{SIZE_LIMIT, Value};
@@ -22,7 +22,7 @@ impl Evaluator<'_> {
             self.iterations(&for_expr.collection, for_expr.key_name.as_ref(), &for_expr.value_name, scope)?
         {
             let child_scope = scope.child(&bindings);
-            self.charge(for_expr.value.span, 96)?;
+            self.charge_budget(for_expr.value.span, 96)?;
             if let Some(condition) = &for_expr.condition {
                 let condition_value = self.evaluate(condition, &child_scope)?;
                 match condition_value.to_bool() {
@@ -33,7 +33,7 @@ impl Evaluator<'_> {
                             "The if condition must be true or false, but this is a {}.",
                             condition_value.type_name()
                         );
-                        return Err(Problem::new(condition.span, "Invalid 'for' condition", detail));
+                        return Err(RawDiagnostic::new(condition.span, "Invalid 'for' condition", detail));
                     }
                 }
             }
@@ -43,7 +43,7 @@ impl Evaluator<'_> {
             };
             let name = self.evaluate_key(key, &child_scope)?;
             let value = self.evaluate(&for_expr.value, &child_scope)?;
-            if for_expr.group {
+            if for_expr.is_grouping {
                 groups.entry(name).or_default().push(value);
                 continue;
             }
@@ -54,11 +54,11 @@ impl Evaluator<'_> {
                         "More than one item has the key {:?}. Write ... after the value to collect the values of each key in a list.",
                         entry.key()
                     );
-                    return Err(Problem::new(key.span, "Duplicate object key", detail));
+                    return Err(RawDiagnostic::new(key.span, "Duplicate object key", detail));
                 }
             }
         }
-        Ok(match (&for_expr.key, for_expr.group) {
+        Ok(match (&for_expr.key, for_expr.is_grouping) {
             (None, _) => Value::tuple(list),
             (Some(_), true) => {
                 Value::object(groups.into_iter().map(|(key, items)| (key, Value::tuple(items))).collect())
@@ -81,9 +81,9 @@ impl Evaluator<'_> {
                 Value::Null => "A list, set or map is required for iteration, but this is null.".to_owned(),
                 other => format!("A list, set or map is required for iteration, but this is a {}.", other.type_name()),
             };
-            return Err(Problem::new(collection.span, "Iteration over non-iterable value", detail));
+            return Err(RawDiagnostic::new(collection.span, "Iteration over non-iterable value", detail));
         };
-        self.charge(collection.span, 128 * pairs.len() as u64)?;
+        self.charge_budget(collection.span, 128 * pairs.len() as u64)?;
         let iterations = pairs.into_iter().map(|(item_key, item)| {
             let mut bindings = vec![(Arc::clone(value_name), item)];
             bindings.extend(key_name.map(|key_name| (Arc::clone(key_name), item_key)));
@@ -112,7 +112,11 @@ impl Evaluator<'_> {
                                 other.type_name()
                             ),
                         };
-                        return Err(Problem::new(expression.span, "Invalid template interpolation value", detail));
+                        return Err(RawDiagnostic::new(
+                            expression.span,
+                            "Invalid template interpolation value",
+                            detail,
+                        ));
                     };
                     self.append(&text, expression.span, out)?;
                 }
@@ -120,7 +124,7 @@ impl Evaluator<'_> {
                     let value = self.evaluate(condition, scope)?;
                     let Some(condition_value) = value.to_bool() else {
                         let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
-                        return Err(Problem::new(condition.span, "Incorrect condition type", detail));
+                        return Err(RawDiagnostic::new(condition.span, "Incorrect condition type", detail));
                     };
                     self.render_template(if condition_value { then_parts } else { else_parts }, scope, span, out)?;
                 }
@@ -137,9 +141,9 @@ impl Evaluator<'_> {
     pub(super) fn append(&self, text: &str, span: Span, out: &mut String) -> ParseResult<()> {
         if (out.len() + text.len()) as u64 > SIZE_LIMIT {
             let detail = format!("A string may have at most {} MiB.", SIZE_LIMIT >> 20);
-            return Err(Problem::new(span, "Value too large", detail));
+            return Err(RawDiagnostic::new(span, "Value too large", detail));
         }
-        self.charge(span, 8 + text.len() as u64)?;
+        self.charge_budget(span, 8 + text.len() as u64)?;
         out.push_str(text);
         Ok(())
     }

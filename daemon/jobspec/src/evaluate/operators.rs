@@ -1,7 +1,7 @@
 //! Evaluates operators and conditionals.
 
 use super::{Evaluator, Scope};
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::number::Number;
 use crate::source::Span;
 use crate::tree::{Binary, Expression, Kind, Unary};
@@ -9,14 +9,14 @@ use crate::value::Value;
 
 impl Evaluator<'_> {
     pub(super) fn number_operand(&self, value: &Value, span: Span) -> ParseResult<Number> {
-        self.charge(span, value.size())?;
+        self.charge_budget(span, value.size())?;
         let number = value.to_number().ok_or_else(|| invalid_operand(value, "a number", span))?;
-        self.charge(span, number.cost())?;
+        self.charge_budget(span, number.cost())?;
         Ok(number)
     }
 
     pub(super) fn bool_operand(&self, value: &Value, span: Span) -> ParseResult<bool> {
-        self.charge(span, value.size())?;
+        self.charge_budget(span, value.size())?;
         value.to_bool().ok_or_else(|| invalid_operand(value, "a bool", span))
     }
 
@@ -28,7 +28,7 @@ impl Evaluator<'_> {
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
         let value = self.evaluate(expression, scope)?;
-        self.charge(span, 48)?;
+        self.charge_budget(span, 48)?;
         match operator {
             Unary::Negate => Ok(Value::Number(self.number_operand(&value, expression.span)?.negate())),
             Unary::Not => Ok(Value::Bool(!self.bool_operand(&value, expression.span)?)),
@@ -54,11 +54,11 @@ impl Evaluator<'_> {
         }
         let second = self.evaluate(right, scope)?;
         if let Binary::Equal | Binary::NotEqual = operator {
-            self.charge(span, first.size().min(second.size()))?;
+            self.charge_budget(span, first.size().min(second.size()))?;
             return Ok(Value::Bool(first.strictly_equals(&second) == (operator == Binary::Equal)));
         }
         let (a, b) = (self.number_operand(&first, left.span)?, self.number_operand(&second, right.span)?);
-        self.charge(span, 256)?;
+        self.charge_budget(span, 256)?;
         let result = match operator {
             Binary::Less => return Ok(Value::Bool(a < b)),
             Binary::LessOrEqual => return Ok(Value::Bool(a <= b)),
@@ -68,11 +68,11 @@ impl Evaluator<'_> {
             Binary::Subtract => a.subtract(&b),
             Binary::Multiply => a.multiply(&b),
             Binary::Divide if b.is_zero() => {
-                return Err(Problem::new(right.span, "Division by zero", "Can't divide by zero."));
+                return Err(RawDiagnostic::new(right.span, "Division by zero", "Can't divide by zero."));
             }
             Binary::Divide => a.divide(&b),
             Binary::Remainder if b.is_zero() => {
-                return Err(Problem::new(
+                return Err(RawDiagnostic::new(
                     right.span,
                     "Division by zero",
                     "Can't take the remainder of a division by zero.",
@@ -82,7 +82,7 @@ impl Evaluator<'_> {
         };
         result
             .map(Value::Number)
-            .ok_or_else(|| Problem::new(span, "Operation failed", "The result has too many digits."))
+            .ok_or_else(|| RawDiagnostic::new(span, "Operation failed", "The result has too many digits."))
     }
 
     pub(super) fn evaluate_conditional(
@@ -94,7 +94,7 @@ impl Evaluator<'_> {
     ) -> ParseResult<Value> {
         let value = self.evaluate(condition, scope)?;
         if value.is_null() {
-            return Err(Problem::new(
+            return Err(RawDiagnostic::new(
                 condition.span,
                 "Null condition",
                 "A condition is true or false, but this one is null.",
@@ -102,7 +102,7 @@ impl Evaluator<'_> {
         }
         let Some(is_true) = value.to_bool() else {
             let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
-            return Err(Problem::new(condition.span, "Incorrect condition type", detail));
+            return Err(RawDiagnostic::new(condition.span, "Incorrect condition type", detail));
         };
         let (taken_branch, other_branch) = if is_true { (if_true, if_false) } else { (if_false, if_true) };
         let value = self.evaluate(taken_branch, scope)?;
@@ -117,7 +117,7 @@ impl Evaluator<'_> {
     }
 }
 
-fn invalid_operand(value: &Value, expected: &str, span: Span) -> Problem {
+fn invalid_operand(value: &Value, expected: &str, span: Span) -> RawDiagnostic {
     let detail = match value {
         Value::Text(text) if text.starts_with("${") => {
             format!(
@@ -129,5 +129,5 @@ fn invalid_operand(value: &Value, expected: &str, span: Span) -> Problem {
             format!("Unsuitable value for this operand: {expected} is required, but this is a {}.", other.type_name())
         }
     };
-    Problem::new(span, "Invalid operand", detail)
+    RawDiagnostic::new(span, "Invalid operand", detail)
 }

@@ -124,7 +124,7 @@ fn flatten(a: &Arguments<'_>) -> FunctionResult {
 /// Element access, not a search.
 fn index(a: &Arguments<'_>) -> FunctionResult {
     get_element(a.value(0), a.value(1), Span::default())
-        .map_err(|problem| FunctionError::Call(problem.detail.trim_end_matches('.').to_owned()))
+        .map_err(|diagnostic| FunctionError::Call(diagnostic.detail.trim_end_matches('.').to_owned()))
 }
 
 /// Returns the list kind for the keys or values of a map.
@@ -219,7 +219,7 @@ fn range(a: &Arguments<'_>) -> FunctionResult {
             return Err(FunctionError::Call(format!("a range may have {MAX_RANGE_ITEMS} values")));
         }
         let next = current.add(&step).ok_or("the numbers are too large")?;
-        a.charge(next.cost())?;
+        a.charge_budget(next.cost())?;
         items.push(Value::Number(current));
         current = next;
     }
@@ -260,7 +260,7 @@ fn setproduct(a: &Arguments<'_>) -> FunctionResult {
         total = total.saturating_mul(list.items.len() as u64);
         has_set |= list.kind == ListKind::Set;
     }
-    a.charge(total.saturating_mul(32 + 32 * a.len() as u64))?;
+    a.charge_budget(total.saturating_mul(32 + 32 * a.len() as u64))?;
     let mut rows: Vec<Vec<Value>> = vec![Vec::new()];
     for index in 0..a.len() {
         let list = a.list(index)?;

@@ -91,7 +91,7 @@ fn bcrypt(a: &Arguments<'_>) -> FunctionResult {
         return Err(FunctionError::Argument(1, format!("the cost is {cost}, but must be between 4 and 31")));
     };
     // A cost of 10 takes about 50 ms. The budget rejects costs that would take minutes.
-    a.charge(1 << (cost + 14).min(63))?;
+    a.charge_budget(1 << (cost + 14).min(63))?;
     let parts = bcrypt::hash_with_salt(text.as_bytes(), cost, random_bytes(a))
         .map_err(|error| FunctionError::Call(error.to_string()))?;
     Ok(Value::text(parts.format_for_version(bcrypt::Version::TwoA)))
@@ -109,7 +109,7 @@ fn rsadecrypt(a: &Arguments<'_>) -> FunctionResult {
     if !(64..=1024).contains(&key_len) {
         return Err(FunctionError::Argument(1, "an RSA key may have 512 to 8192 bits".to_owned()));
     }
-    a.charge((key_len * key_len * key_len / 64) as u64)?;
+    a.charge_budget((key_len * key_len * key_len / 64) as u64)?;
     let decrypt_error =
         || FunctionError::Call("failed to decrypt: the ciphertext was not made for this key".to_owned());
     let number = BigUint::from_bytes_be(&ciphertext);

@@ -37,9 +37,9 @@ fn jsondecode(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
     // A decoded value takes much more memory than the two bytes that may encode it.
     let value_count = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
-    a.charge(128 * value_count as u64)?;
+    a.charge_budget(128 * value_count as u64)?;
     let node = json::parse(&text)
-        .map_err(|problem| FunctionError::Argument(0, problem.detail.trim_end_matches('.').to_owned()))?;
+        .map_err(|diagnostic| FunctionError::Argument(0, diagnostic.detail.trim_end_matches('.').to_owned()))?;
     Ok(node.to_value())
 }
 
@@ -114,7 +114,7 @@ fn csvdecode(a: &Arguments<'_>) -> FunctionResult {
     let mut rows = Vec::new();
     for record in reader.records() {
         let record = record.map_err(csv_error)?;
-        a.charge(64 * names.len() as u64)?;
+        a.charge_budget(64 * names.len() as u64)?;
         let row: BTreeMap<_, _> = names.iter().cloned().zip(record.iter().map(Value::text)).collect();
         rows.push(Value::object(row));
     }

@@ -54,7 +54,7 @@ fn read_file(a: &Arguments<'_>) -> Result<Vec<u8>, FunctionError> {
     if bytes.len() as u64 > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("{path} is larger than {} MiB", SIZE_LIMIT >> 20)));
     }
-    a.charge(bytes.len() as u64)?;
+    a.charge_budget(bytes.len() as u64)?;
     Ok(bytes)
 }
 
@@ -132,7 +132,7 @@ fn fileset(a: &Arguments<'_>) -> FunctionResult {
         .ok_or_else(|| FunctionError::Argument(1, format!("failed to glob pattern {pattern:?}")))?;
     let files = file_access(a)?;
     let paths = files.list(&dir).map_err(|error| read_error(files, &dir, error))?;
-    a.charge(64 * paths.len() as u64)?;
+    a.charge_budget(64 * paths.len() as u64)?;
     // macOS adds a binary `._NAME` file for every file in an archive. These match only if the pattern contains `._`.
     let is_metadata =
         |path: &str| !pattern.contains("._") && path.rsplit('/').next().is_some_and(|name| name.starts_with("._"));

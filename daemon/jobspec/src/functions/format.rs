@@ -52,7 +52,7 @@ fn formatlist(a: &Arguments<'_>) -> FunctionResult {
             .iter()
             .map(|value| value.as_list().map_or_else(|| value.clone(), |list| list.items[row].clone()))
             .collect();
-        a.charge(64 * values.len() as u64)?;
+        a.charge_budget(64 * values.len() as u64)?;
         Ok(Value::text(format(a, &template, &values)?))
     });
     Ok(Value::list(ListKind::List, rows.collect::<Result<_, FunctionError>>()?))

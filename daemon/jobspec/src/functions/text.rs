@@ -40,7 +40,7 @@ pub(super) fn reserve_result(a: &Arguments<'_>, bytes: u64) -> Result<(), Functi
     if bytes > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
     }
-    a.charge(bytes)
+    a.charge_budget(bytes)
 }
 
 fn indent(a: &Arguments<'_>) -> FunctionResult {
@@ -81,7 +81,7 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
         return Err(FunctionError::Argument(1, "a regular expression may have 4096 bytes".to_owned()));
     }
     // Even a short pattern may be slow to compile.
-    a.charge(1 << 16)?;
+    a.charge_budget(1 << 16)?;
     let regex = RegexBuilder::new(&pattern).size_limit(1 << 20).dfa_size_limit(1 << 20).nest_limit(50).build();
     let regex = regex.map_err(|error| {
         let text = error.to_string();
@@ -90,7 +90,7 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
     })?;
     // Matching costs about pattern length times text length. Each match can capture every group, at most the whole
     // text.
-    a.charge((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
+    a.charge_budget((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
     let mut out = String::new();
     let mut copied_to = 0;
     for captures in regex.captures_iter(&text) {
@@ -99,7 +99,7 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
         captures.expand(&to, &mut out);
         copied_to = full_match.end();
         // Finding the next match may scan all of the remaining text.
-        a.charge((to.len() + 16 + (text.len() - copied_to) / 64) as u64)?;
+        a.charge_budget((to.len() + 16 + (text.len() - copied_to) / 64) as u64)?;
         if out.len() as u64 > SIZE_LIMIT {
             return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
         }
@@ -115,7 +115,7 @@ fn reverse(a: &Arguments<'_>) -> FunctionResult {
 fn split(a: &Arguments<'_>) -> FunctionResult {
     let (separator, text) = (a.text(0)?, a.text(1)?);
     let part_count = if separator.is_empty() { text.len() } else { text.matches(&*separator).count() };
-    a.charge(64 * part_count as u64)?;
+    a.charge_budget(64 * part_count as u64)?;
     if separator.is_empty() {
         return Ok(list_of_texts(text.chars().map(String::from)));
     }
@@ -154,7 +154,7 @@ fn title(a: &Arguments<'_>) -> FunctionResult {
 
 fn trim(a: &Arguments<'_>) -> FunctionResult {
     let (text, cutset) = (a.text(0)?, a.text(1)?);
-    a.charge((text.len() as u64).saturating_mul(cutset.len() as u64) / 16)?;
+    a.charge_budget((text.len() as u64).saturating_mul(cutset.len() as u64) / 16)?;
     Ok(Value::text(text.trim_matches(|c| cutset.contains(c))))
 }
 

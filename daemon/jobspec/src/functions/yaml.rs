@@ -69,7 +69,7 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
         if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
             return Err(invalid(format!("on line {line}: the value is too large")));
         }
-        a.charge(value.size())?;
+        a.charge_budget(value.size())?;
         if anchor != 0 {
             anchors.insert(anchor, value.clone());
         }

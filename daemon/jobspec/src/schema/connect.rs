@@ -3,16 +3,16 @@
 use super::service::IDENTITY;
 use super::task::{LOGS, RESOURCES, VOLUME_MOUNT};
 use super::{
-    Kind, Schema, argument, bool, duration, integer, keyed, labelled, many, map_block, one, schema, schemaless, text,
-    text_list, text_map, unsigned,
+    Kind, Schema, argument, bool, duration, integer, keyed_block, labelled, map_block, repeated_block, schema,
+    schemaless, single_block, text, text_list, text_map, unsigned,
 };
 
 pub(super) static CONNECT: Schema = schema(
     &[bool("native", "Native")],
     &[
-        one("gateway", "Gateway", &GATEWAY),
-        one("sidecar_service", "SidecarService", &SIDECAR_SERVICE),
-        one("sidecar_task", "SidecarTask", &SIDECAR_TASK),
+        single_block("gateway", "Gateway", &GATEWAY),
+        single_block("sidecar_service", "SidecarService", &SIDECAR_SERVICE),
+        single_block("sidecar_task", "SidecarTask", &SIDECAR_TASK),
     ],
 );
 
@@ -23,7 +23,7 @@ static SIDECAR_SERVICE: Schema = schema(
         bool("disable_default_tcp_check", "DisableDefaultTCPCheck"),
         text_map("meta", "Meta"),
     ],
-    &[one("proxy", "Proxy", &PROXY), map_block("meta", "Meta")],
+    &[single_block("proxy", "Proxy", &PROXY), map_block("meta", "Meta")],
 );
 
 static SIDECAR_TASK: Schema = schema(
@@ -40,20 +40,20 @@ static SIDECAR_TASK: Schema = schema(
     &[
         schemaless("config", "Config"),
         map_block("env", "Env"),
-        one("resources", "Resources", &RESOURCES),
+        single_block("resources", "Resources", &RESOURCES),
         map_block("meta", "Meta"),
-        one("logs", "LogConfig", &LOGS),
-        many("volume_mount", "VolumeMounts", &VOLUME_MOUNT),
-        many("identity", "Identities", &IDENTITY),
+        single_block("logs", "LogConfig", &LOGS),
+        repeated_block("volume_mount", "VolumeMounts", &VOLUME_MOUNT),
+        repeated_block("identity", "Identities", &IDENTITY),
     ],
 );
 
 static PROXY: Schema = schema(
     &[text("local_service_address", "LocalServiceAddress"), integer("local_service_port", "LocalServicePort")],
     &[
-        one("expose", "Expose", &EXPOSE),
-        many("upstreams", "Upstreams", &UPSTREAMS),
-        one("transparent_proxy", "TransparentProxy", &TRANSPARENT_PROXY),
+        single_block("expose", "Expose", &EXPOSE),
+        repeated_block("upstreams", "Upstreams", &UPSTREAMS),
+        single_block("transparent_proxy", "TransparentProxy", &TRANSPARENT_PROXY),
         schemaless("config", "Config"),
     ],
 );
@@ -71,12 +71,12 @@ static UPSTREAMS: Schema = schema(
         text("local_bind_socket_path", "LocalBindSocketPath"),
         text("local_bind_socket_mode", "LocalBindSocketMode"),
     ],
-    &[one("mesh_gateway", "MeshGateway", &MESH_GATEWAY), schemaless("config", "Config")],
+    &[single_block("mesh_gateway", "MeshGateway", &MESH_GATEWAY), schemaless("config", "Config")],
 );
 
 static MESH_GATEWAY: Schema = schema(&[text("mode", "Mode")], &[]);
 
-static EXPOSE: Schema = schema(&[], &[many("path", "Paths", &EXPOSE_PATH)]);
+static EXPOSE: Schema = schema(&[], &[repeated_block("path", "Paths", &EXPOSE_PATH)]);
 
 static EXPOSE_PATH: Schema = schema(
     &[
@@ -104,10 +104,10 @@ static TRANSPARENT_PROXY: Schema = schema(
 static GATEWAY: Schema = schema(
     &[],
     &[
-        one("proxy", "Proxy", &GATEWAY_PROXY),
-        one("ingress", "Ingress", &INGRESS),
-        one("terminating", "Terminating", &TERMINATING),
-        one("mesh", "Mesh", &MESH),
+        single_block("proxy", "Proxy", &GATEWAY_PROXY),
+        single_block("ingress", "Ingress", &INGRESS),
+        single_block("terminating", "Terminating", &TERMINATING),
+        single_block("mesh", "Mesh", &MESH),
     ],
 );
 
@@ -121,14 +121,15 @@ static GATEWAY_PROXY: Schema = schema(
         text("envoy_dns_discovery_type", "EnvoyDNSDiscoveryType"),
     ],
     &[
-        keyed("envoy_gateway_bind_addresses", "EnvoyGatewayBindAddresses", &BIND_ADDRESS),
+        keyed_block("envoy_gateway_bind_addresses", "EnvoyGatewayBindAddresses", &BIND_ADDRESS),
         schemaless("config", "Config"),
     ],
 );
 
 static BIND_ADDRESS: Schema = labelled(&["Name"], &[text("address", "Address"), integer("port", "Port")], &[]);
 
-static INGRESS: Schema = schema(&[], &[one("tls", "TLS", &TLS), many("listener", "Listeners", &LISTENER)]);
+static INGRESS: Schema =
+    schema(&[], &[single_block("tls", "TLS", &TLS), repeated_block("listener", "Listeners", &LISTENER)]);
 
 static TLS: Schema = schema(
     &[
@@ -137,13 +138,15 @@ static TLS: Schema = schema(
         text("tls_max_version", "TLSMaxVersion"),
         text_list("cipher_suites", "CipherSuites"),
     ],
-    &[one("sds", "SDS", &SDS)],
+    &[single_block("sds", "SDS", &SDS)],
 );
 
 static SDS: Schema = schema(&[text("cluster_name", "ClusterName"), text("cert_resource", "CertResource")], &[]);
 
-static LISTENER: Schema =
-    schema(&[integer("port", "Port"), text("protocol", "Protocol")], &[many("service", "Services", &INGRESS_SERVICE)]);
+static LISTENER: Schema = schema(
+    &[integer("port", "Port"), text("protocol", "Protocol")],
+    &[repeated_block("service", "Services", &INGRESS_SERVICE)],
+);
 
 static INGRESS_SERVICE: Schema = schema(
     &[
@@ -154,9 +157,9 @@ static INGRESS_SERVICE: Schema = schema(
         unsigned("max_concurrent_requests", "MaxConcurrentRequests"),
     ],
     &[
-        one("tls", "TLS", &TLS),
-        one("request_headers", "RequestHeaders", &HEADERS),
-        one("response_headers", "ResponseHeaders", &HEADERS),
+        single_block("tls", "TLS", &TLS),
+        single_block("request_headers", "RequestHeaders", &HEADERS),
+        single_block("response_headers", "ResponseHeaders", &HEADERS),
     ],
 );
 
@@ -165,7 +168,7 @@ static HEADERS: Schema = schema(
     &[map_block("add", "Add"), map_block("set", "Set")],
 );
 
-static TERMINATING: Schema = schema(&[], &[many("service", "Services", &LINKED_SERVICE)]);
+static TERMINATING: Schema = schema(&[], &[repeated_block("service", "Services", &LINKED_SERVICE)]);
 
 static LINKED_SERVICE: Schema = schema(
     &[

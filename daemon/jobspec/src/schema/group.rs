@@ -4,8 +4,8 @@ use super::job::{AFFINITY, CONSTRAINT, DEPENDS_ON, MIGRATE, RESCHEDULE, SPREAD, 
 use super::service::SERVICE;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
-    Schema, bool, duration, integer, keyed, labelled, many, map_block, one, schema, schemaless, text, text_list,
-    text_map,
+    Schema, bool, duration, integer, keyed_block, labelled, map_block, repeated_block, schema, schemaless,
+    single_block, text, text_list, text_map,
 };
 
 pub(super) static GROUP: Schema = labelled(
@@ -20,25 +20,25 @@ pub(super) static GROUP: Schema = labelled(
         bool("prevent_reschedule_on_lost", "PreventRescheduleOnLost"),
     ],
     &[
-        many("constraint", "Constraints", &CONSTRAINT),
-        many("affinity", "Affinities", &AFFINITY),
-        many("task", "Tasks", &TASK),
-        many("spread", "Spreads", &SPREAD),
-        keyed("volume", "Volumes", &VOLUME),
-        one("restart", "RestartPolicy", &RESTART),
-        one("disconnect", "Disconnect", &DISCONNECT),
-        one("reschedule", "ReschedulePolicy", &RESCHEDULE),
-        one("ephemeral_disk", "EphemeralDisk", &EPHEMERAL_DISK),
-        one("update", "Update", &UPDATE),
-        one("migrate", "Migrate", &MIGRATE),
-        many("network", "Networks", &NETWORK),
+        repeated_block("constraint", "Constraints", &CONSTRAINT),
+        repeated_block("affinity", "Affinities", &AFFINITY),
+        repeated_block("task", "Tasks", &TASK),
+        repeated_block("spread", "Spreads", &SPREAD),
+        keyed_block("volume", "Volumes", &VOLUME),
+        single_block("restart", "RestartPolicy", &RESTART),
+        single_block("disconnect", "Disconnect", &DISCONNECT),
+        single_block("reschedule", "ReschedulePolicy", &RESCHEDULE),
+        single_block("ephemeral_disk", "EphemeralDisk", &EPHEMERAL_DISK),
+        single_block("update", "Update", &UPDATE),
+        single_block("migrate", "Migrate", &MIGRATE),
+        repeated_block("network", "Networks", &NETWORK),
         map_block("meta", "Meta"),
-        many("service", "Services", &SERVICE),
-        one("scaling", "Scaling", &SCALING),
-        one("consul", "Consul", &CONSUL),
-        one("vault", "Vault", &VAULT),
-        many("secret", "Secrets", &SECRET),
-        many("depends_on", "DependsOn", &DEPENDS_ON),
+        repeated_block("service", "Services", &SERVICE),
+        single_block("scaling", "Scaling", &SCALING),
+        single_block("consul", "Consul", &CONSUL),
+        single_block("vault", "Vault", &VAULT),
+        repeated_block("secret", "Secrets", &SECRET),
+        repeated_block("depends_on", "DependsOn", &DEPENDS_ON),
     ],
 );
 
@@ -76,10 +76,10 @@ pub(super) static NETWORK: Schema = schema(
         integer("mbits", "MBits"),
     ],
     &[
-        one("dns", "DNS", &DNS),
-        many("port", "DynamicPorts", &PORT),
-        many("reserved_ports", "ReservedPorts", &PORT),
-        one("cni", "CNI", &CNI),
+        single_block("dns", "DNS", &DNS),
+        repeated_block("port", "DynamicPorts", &PORT),
+        repeated_block("reserved_ports", "ReservedPorts", &PORT),
+        single_block("cni", "CNI", &CNI),
     ],
 );
 
@@ -110,7 +110,7 @@ static VOLUME: Schema = labelled(
         text("attachment_mode", "AttachmentMode"),
         bool("per_alloc", "PerAlloc"),
     ],
-    &[one("mount_options", "MountOptions", &MOUNT_OPTIONS), one("create", "Create", &VOLUME_CREATE)],
+    &[single_block("mount_options", "MountOptions", &MOUNT_OPTIONS), single_block("create", "Create", &VOLUME_CREATE)],
 );
 
 static VOLUME_CREATE: Schema = schema(

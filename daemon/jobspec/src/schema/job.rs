@@ -3,17 +3,22 @@
 use super::group::GROUP;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
-    Schema, bool, duration, integer, labelled, many, map_block, one, schema, schemaless, text, text_list, text_map,
-    unsigned,
+    Schema, bool, duration, integer, labelled, map_block, repeated_block, schema, schemaless, single_block, text,
+    text_list, text_map, unsigned,
 };
 
 /// The top level of a file. Variables and locals are read before the job is decoded.
 pub(crate) static FILE: Schema = schema(
     &[],
-    &[one("job", "Job", &JOB), many("variable", "", &VARIABLE), schemaless("variables", ""), schemaless("locals", "")],
+    &[
+        single_block("job", "Job", &JOB),
+        repeated_block("variable", "", &VARIABLE),
+        schemaless("variables", ""),
+        schemaless("locals", ""),
+    ],
 );
 
-static VARIABLE: Schema = labelled(&[""], &[], &[many("validation", "", &VALIDATION)]);
+static VARIABLE: Schema = labelled(&[""], &[], &[repeated_block("validation", "", &VALIDATION)]);
 static VALIDATION: Schema = schema(&[], &[]);
 
 pub(super) static JOB: Schema = Schema {
@@ -31,22 +36,22 @@ pub(super) static JOB: Schema = Schema {
         text_map("meta", "Meta"),
     ],
     blocks: &[
-        many("constraint", "Constraints", &CONSTRAINT),
-        many("affinity", "Affinities", &AFFINITY),
-        many("group", "TaskGroups", &GROUP),
-        many("task", "Tasks", &TASK),
-        one("update", "Update", &UPDATE),
-        one("multiregion", "Multiregion", &MULTIREGION),
-        many("spread", "Spreads", &SPREAD),
-        one("periodic", "Periodic", &PERIODIC),
-        one("parameterized", "ParameterizedJob", &PARAMETERIZED),
-        one("reschedule", "Reschedule", &RESCHEDULE),
-        one("migrate", "Migrate", &MIGRATE),
+        repeated_block("constraint", "Constraints", &CONSTRAINT),
+        repeated_block("affinity", "Affinities", &AFFINITY),
+        repeated_block("group", "TaskGroups", &GROUP),
+        repeated_block("task", "Tasks", &TASK),
+        single_block("update", "Update", &UPDATE),
+        single_block("multiregion", "Multiregion", &MULTIREGION),
+        repeated_block("spread", "Spreads", &SPREAD),
+        single_block("periodic", "Periodic", &PERIODIC),
+        single_block("parameterized", "ParameterizedJob", &PARAMETERIZED),
+        single_block("reschedule", "Reschedule", &RESCHEDULE),
+        single_block("migrate", "Migrate", &MIGRATE),
         map_block("meta", "Meta"),
-        one("ui", "UI", &UI),
-        one("vault", "Vault", &VAULT),
-        many("secret", "Secrets", &SECRET),
-        many("depends_on", "DependsOn", &DEPENDS_ON),
+        single_block("ui", "UI", &UI),
+        single_block("vault", "Vault", &VAULT),
+        repeated_block("secret", "Secrets", &SECRET),
+        repeated_block("depends_on", "DependsOn", &DEPENDS_ON),
     ],
     obsolete: &["vault_token", "consul_token", "nomad_token"],
 };
@@ -90,7 +95,7 @@ pub(super) static AFFINITY: Schema = schema(
 
 pub(super) static SPREAD: Schema = schema(
     &[text("attribute", "Attribute"), integer("weight", "Weight")],
-    &[many("target", "SpreadTarget", &SPREAD_TARGET)],
+    &[repeated_block("target", "SpreadTarget", &SPREAD_TARGET)],
 );
 
 static SPREAD_TARGET: Schema = labelled(&["Value"], &[unsigned("percent", "Percent")], &[]);
@@ -152,8 +157,13 @@ static PARAMETERIZED: Schema = schema(
     &[],
 );
 
-static MULTIREGION: Schema =
-    schema(&[], &[one("strategy", "Strategy", &MULTIREGION_STRATEGY), many("region", "Regions", &MULTIREGION_REGION)]);
+static MULTIREGION: Schema = schema(
+    &[],
+    &[
+        single_block("strategy", "Strategy", &MULTIREGION_STRATEGY),
+        repeated_block("region", "Regions", &MULTIREGION_REGION),
+    ],
+);
 
 static MULTIREGION_STRATEGY: Schema =
     schema(&[integer("max_parallel", "MaxParallel"), text("on_failure", "OnFailure")], &[]);
@@ -169,6 +179,6 @@ static MULTIREGION_REGION: Schema = labelled(
     &[map_block("meta", "Meta")],
 );
 
-static UI: Schema = schema(&[text("description", "Description")], &[many("link", "Links", &UI_LINK)]);
+static UI: Schema = schema(&[text("description", "Description")], &[repeated_block("link", "Links", &UI_LINK)]);
 
 static UI_LINK: Schema = schema(&[text("label", "Label"), text("url", "URL")], &[]);

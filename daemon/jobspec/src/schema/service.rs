@@ -1,7 +1,10 @@
 //! The schema of services, checks and identities.
 
 use super::connect::CONNECT;
-use super::{Schema, bool, duration, integer, list_map_block, many, map_block, one, schema, text, text_list, text_map};
+use super::{
+    Schema, bool, duration, integer, list_map_block, map_block, repeated_block, schema, single_block, text, text_list,
+    text_map,
+};
 
 pub(super) static SERVICE: Schema = schema(
     &[
@@ -22,14 +25,14 @@ pub(super) static SERVICE: Schema = schema(
         text("kind", "Kind"),
     ],
     &[
-        many("check", "Checks", &CHECK),
-        one("check_restart", "CheckRestart", &CHECK_RESTART),
-        one("connect", "Connect", &CONNECT),
+        repeated_block("check", "Checks", &CHECK),
+        single_block("check_restart", "CheckRestart", &CHECK_RESTART),
+        single_block("connect", "Connect", &CONNECT),
         map_block("meta", "Meta"),
         map_block("canary_meta", "CanaryMeta"),
         map_block("tagged_addresses", "TaggedAddresses"),
-        one("identity", "Identity", &IDENTITY),
-        one("weights", "Weights", &WEIGHTS),
+        single_block("identity", "Identity", &IDENTITY),
+        single_block("weights", "Weights", &WEIGHTS),
     ],
 );
 
@@ -61,7 +64,7 @@ static CHECK: Schema = schema(
         text("body", "Body"),
         text("on_update", "OnUpdate"),
     ],
-    &[list_map_block("header", "Header"), one("check_restart", "CheckRestart", &CHECK_RESTART)],
+    &[list_map_block("header", "Header"), single_block("check_restart", "CheckRestart", &CHECK_RESTART)],
 );
 
 static CHECK_RESTART: Schema =

@@ -4,8 +4,8 @@ use super::group::{CONSUL, NETWORK, RESTART, TASK_SCALING};
 use super::job::{AFFINITY, CONSTRAINT};
 use super::service::{IDENTITY, SERVICE};
 use super::{
-    Schema, bool, duration, integer, labelled, many, map_block, one, one_per_label, required, schema, schemaless, text,
-    text_list, text_map, unsigned,
+    Schema, bool, duration, integer, labelled, map_block, one_per_label, repeated_block, required, schema, schemaless,
+    single_block, text, text_list, text_map, unsigned,
 };
 
 pub(super) static TASK: Schema = labelled(
@@ -22,28 +22,28 @@ pub(super) static TASK: Schema = labelled(
         text("kind", "Kind"),
     ],
     &[
-        one("lifecycle", "Lifecycle", &LIFECYCLE),
+        single_block("lifecycle", "Lifecycle", &LIFECYCLE),
         schemaless("config", "Config"),
-        many("constraint", "Constraints", &CONSTRAINT),
-        many("affinity", "Affinities", &AFFINITY),
+        repeated_block("constraint", "Constraints", &CONSTRAINT),
+        repeated_block("affinity", "Affinities", &AFFINITY),
         map_block("env", "Env"),
-        many("service", "Services", &SERVICE),
-        one("resources", "Resources", &RESOURCES),
-        one("restart", "RestartPolicy", &RESTART),
+        repeated_block("service", "Services", &SERVICE),
+        single_block("resources", "Resources", &RESOURCES),
+        single_block("restart", "RestartPolicy", &RESTART),
         map_block("meta", "Meta"),
-        one("logs", "LogConfig", &LOGS),
-        many("artifact", "Artifacts", &ARTIFACT),
-        one("vault", "Vault", &VAULT),
-        one("consul", "Consul", &CONSUL),
-        many("template", "Templates", &TEMPLATE),
-        one("dispatch_payload", "DispatchPayload", &DISPATCH_PAYLOAD),
-        many("volume_mount", "VolumeMounts", &VOLUME_MOUNT),
-        one("csi_plugin", "CSIPluginConfig", &CSI_PLUGIN),
+        single_block("logs", "LogConfig", &LOGS),
+        repeated_block("artifact", "Artifacts", &ARTIFACT),
+        single_block("vault", "Vault", &VAULT),
+        single_block("consul", "Consul", &CONSUL),
+        repeated_block("template", "Templates", &TEMPLATE),
+        single_block("dispatch_payload", "DispatchPayload", &DISPATCH_PAYLOAD),
+        repeated_block("volume_mount", "VolumeMounts", &VOLUME_MOUNT),
+        single_block("csi_plugin", "CSIPluginConfig", &CSI_PLUGIN),
         one_per_label("scaling", "ScalingPolicies", &TASK_SCALING),
-        many("secret", "Secrets", &SECRET),
-        many("identity", "Identities", &IDENTITY),
-        many("action", "Actions", &ACTION),
-        one("schedule", "Schedule", &SCHEDULE),
+        repeated_block("secret", "Secrets", &SECRET),
+        repeated_block("identity", "Identities", &IDENTITY),
+        repeated_block("action", "Actions", &ACTION),
+        single_block("schedule", "Schedule", &SCHEDULE),
     ],
 );
 
@@ -59,13 +59,17 @@ pub(super) static RESOURCES: Schema = schema(
         integer("secrets", "SecretsMB"),
         integer("iops", "IOPS"),
     ],
-    &[many("network", "Networks", &NETWORK), many("device", "Devices", &DEVICE), one("numa", "NUMA", &NUMA)],
+    &[
+        repeated_block("network", "Networks", &NETWORK),
+        repeated_block("device", "Devices", &DEVICE),
+        single_block("numa", "NUMA", &NUMA),
+    ],
 );
 
 static DEVICE: Schema = labelled(
     &["Name"],
     &[unsigned("count", "Count")],
-    &[many("constraint", "Constraints", &CONSTRAINT), many("affinity", "Affinities", &AFFINITY)],
+    &[repeated_block("constraint", "Constraints", &CONSTRAINT), repeated_block("affinity", "Affinities", &AFFINITY)],
 );
 
 static NUMA: Schema = schema(&[text("affinity", "Affinity"), text_list("devices", "Devices")], &[]);
@@ -112,7 +116,7 @@ static TEMPLATE: Schema = schema(
         duration("vault_grace", "VaultGrace"),
         bool("error_on_missing_key", "ErrMissingKey"),
     ],
-    &[one("change_script", "ChangeScript", &CHANGE_SCRIPT), one("wait", "Wait", &WAIT)],
+    &[single_block("change_script", "ChangeScript", &CHANGE_SCRIPT), single_block("wait", "Wait", &WAIT)],
 );
 
 static WAIT: Schema = schema(&[required(duration("min", "Min")), required(duration("max", "Max"))], &[]);
@@ -151,7 +155,7 @@ pub(super) static SECRET: Schema = labelled(
 
 static ACTION: Schema = labelled(&["Name"], &[required(text("command", "Command")), text_list("args", "Args")], &[]);
 
-static SCHEDULE: Schema = schema(&[], &[one("cron", "Cron", &SCHEDULE_CRON)]);
+static SCHEDULE: Schema = schema(&[], &[single_block("cron", "Cron", &SCHEDULE_CRON)]);
 
 static SCHEDULE_CRON: Schema = schema(&[text("start", "Start"), text("end", "End"), text("timezone", "Timezone")], &[]);
 

@@ -242,7 +242,7 @@ fn headlines_match_nomad() {
     let errors = parse_job("job \"x\" {\n  group \"g\" {\n    coutn = 1\n    x {\n    }\n  }\n}\n").unwrap_err();
     let expected = "test.hcl:3,5-10: Unsupported argument; An argument named \"coutn\" is not expected here. Did you mean \"count\"?\n\
                     test.hcl:4,5-6: Unsupported block type; Blocks of type \"x\" are not expected here.";
-    assert_eq!(errors.headlines(), expected);
+    assert_eq!(errors.one_line_messages(), expected);
 }
 
 /// Returns the line and column to which a task's error is mapped.

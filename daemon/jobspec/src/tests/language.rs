@@ -494,15 +494,17 @@ fn parses_api_json_bare_or_wrapped() {
 
 #[test]
 fn parses_standalone_values_and_variable_files() {
-    let value = |text| crate::expression::parse_value(Source { name: "v", text }).map_err(|errors| errors.headlines());
+    let value =
+        |text| crate::expression::parse_value(Source { name: "v", text }).map_err(|errors| errors.one_line_messages());
     assert_eq!(value(" [1 + 1, upper(\"a\"), { b = null }] "), Ok(json!([2, "A", { "b": null }])));
     assert_eq!(
         value("1 +").unwrap_err(),
         "v:1,2-3: Extra characters after expression; An expression was read, but what follows does not belong to it."
     );
     assert!(value("x.y").unwrap_err().contains("Variables may not be used here"));
-    let file =
-        |text| crate::expression::parse_variable_file(Source { name: "v", text }).map_err(|errors| errors.headlines());
+    let file = |text| {
+        crate::expression::parse_variable_file(Source { name: "v", text }).map_err(|errors| errors.one_line_messages())
+    };
     assert_eq!(file("a = 1\nb = [\"x\"]\n").unwrap()["b"], json!(["x"]));
     assert_eq!(file("{\"a\": {\"b\": \"x\"}}").unwrap()["a"], json!({ "b": "x" }));
     assert_eq!(

@@ -11,7 +11,7 @@ use crate::group::{
 use crate::job::UpdateStrategy;
 use crate::resources::{NetworkResource, Port};
 use crate::spec;
-use crate::value::{ObjectId, Text};
+use crate::value::{ObjectId, SharedStr};
 
 pub(super) fn canonicalize_group(submitted: spec::TaskGroup, context: &JobContext) -> TaskGroup {
     let spec::TaskGroup {
@@ -40,7 +40,7 @@ pub(super) fn canonicalize_group(submitted: spec::TaskGroup, context: &JobContex
         consul,
         prevent_reschedule_on_lost,
     } = submitted;
-    let name: Text = name.unwrap_or_default().into();
+    let name: SharedStr = name.unwrap_or_default().into();
     let count = match count.unwrap_or(1) {
         0 if context.kind == JobType::System => 1,
         count => count,
@@ -91,7 +91,7 @@ pub(super) fn canonicalize_group(submitted: spec::TaskGroup, context: &JobContex
 pub(super) fn canonicalize_scaling_policy(
     submitted: spec::ScalingPolicy,
     count: i64,
-    target: &[(&str, &Text)],
+    target: &[(&str, &SharedStr)],
 ) -> ScalingPolicy {
     let spec::ScalingPolicy {
         min,

@@ -3,13 +3,13 @@
 use super::{JobContext, convert_non_empty, non_empty_list, non_empty_map};
 use crate::service::{CheckRestart, Service, ServiceCheck};
 use crate::spec;
-use crate::value::{Duration, Text};
+use crate::value::{Duration, SharedStr};
 
 /// `task` is the task that contains the service, or `None` for a group service.
 pub(super) fn canonicalize_service(
     submitted: spec::Service,
     context: &JobContext,
-    group: &Text,
+    group: &SharedStr,
     task: Option<&str>,
     consul_namespace: &str,
 ) -> Service {

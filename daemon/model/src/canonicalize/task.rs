@@ -5,7 +5,7 @@ use crate::group::{Affinity, RestartPolicy};
 use crate::resources::{NetworkResource, RequestedDevice, Resources};
 use crate::spec;
 use crate::task::{ChangeScript, LogConfig, Task, TaskArtifact, Template, Vault, VolumeMount};
-use crate::value::{Duration, Text};
+use crate::value::{Duration, SharedStr};
 
 /// The audience of the identity that every task has.
 const AUDIENCE: &str = "nomadproject.io";
@@ -13,7 +13,7 @@ const AUDIENCE: &str = "nomadproject.io";
 pub(super) fn canonicalize_task(
     submitted: spec::Task,
     context: &JobContext,
-    group_name: &Text,
+    group_name: &SharedStr,
     group_restart: &RestartPolicy,
     consul_namespace: &str,
 ) -> Task {
@@ -55,7 +55,7 @@ pub(super) fn canonicalize_task(
     let services = services
         .map(|submitted| service::canonicalize_service(submitted, context, group_name, Some(&name), &consul_namespace))
         .collect();
-    let name: Text = name.into();
+    let name: SharedStr = name.into();
     let scaling_policies = scaling_policies.unwrap_or_default().into_iter();
     let scaling_policies = scaling_policies
         .map(|submitted| {

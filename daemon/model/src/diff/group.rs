@@ -12,17 +12,17 @@ use crate::job::Job;
 use crate::plan::{ObjectDiff, TaskGroupDiff};
 use crate::resources::{NetworkResource, Port};
 use crate::spec::{CSIMountOptions, VolumeRequest};
-use crate::value::Text;
+use crate::value::SharedStr;
 
 /// Diffs the groups of two jobs, matched and sorted by name. Unchanged groups have the type `None`.
 pub(super) fn diff_groups(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<TaskGroupDiff> {
     let (old, new) = (list_field(old, |job| &job.task_groups), list_field(new, |job| &job.task_groups));
     let (old, new) = (index_by(old, |group| group.name.clone()), index_by(new, |group| group.name.clone()));
-    let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
+    let names: BTreeSet<&SharedStr> = old.keys().chain(new.keys()).collect();
     names.into_iter().map(|name| diff_group(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
 }
 
-fn diff_group(name: &Text, old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> TaskGroupDiff {
+fn diff_group(name: &SharedStr, old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> TaskGroupDiff {
     let kind = match Kind::from_sides(old, new) {
         Kind::Edited => edited_if(old != new),
         kind => kind,

@@ -11,16 +11,16 @@ use crate::plan::{ObjectDiff, TaskDiff};
 use crate::resources::{RequestedDevice, Resources};
 use crate::spec::WorkloadIdentity;
 use crate::task::{Task, TaskArtifact, Template, Vault};
-use crate::value::Text;
+use crate::value::SharedStr;
 
 /// Diffs tasks, matched and sorted by name. Unchanged tasks have the type `None`.
 pub(super) fn diff_tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<TaskDiff> {
     let (old, new) = (index_by(old, |task| task.name.clone()), index_by(new, |task| task.name.clone()));
-    let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
+    let names: BTreeSet<&SharedStr> = old.keys().chain(new.keys()).collect();
     names.into_iter().map(|name| diff_task(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
 }
 
-fn diff_task(name: &Text, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
+fn diff_task(name: &SharedStr, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
     let kind = match Kind::from_sides(old, new) {
         Kind::Edited => edited_if(old != new),
         kind => kind,

@@ -35,7 +35,7 @@ api_struct! {
         pub scaling: Option<ScalingPolicy> = "Scaling",
         pub consul: Option<Consul> = "Consul",
         pub prevent_reschedule_on_lost: Option<bool> = "PreventRescheduleOnLost",
-        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit_empty],
     }
 
     /// The policy for restarting a task on its node.
@@ -133,7 +133,7 @@ api_struct! {
         pub mount_options: Option<CSIMountOptions> = "MountOptions",
         pub per_alloc: bool = "PerAlloc",
         /// Not in Nomad: creates the volume if it is missing.
-        pub create: Option<crate::volume::VolumeCreate> = "Create" [omit],
+        pub create: Option<crate::volume::VolumeCreate> = "Create" [omit_empty],
     }
 
     /// The mount options of a CSI volume.

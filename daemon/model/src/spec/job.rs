@@ -50,7 +50,7 @@ api_struct! {
         pub modify_index: Option<u64> = "ModifyIndex",
         pub job_modify_index: Option<u64> = "JobModifyIndex",
         pub version_tag: Option<JobVersionTag> = "VersionTag",
-        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit_empty],
     }
 
     /// A job that spans regions, which parses but is rejected at registration.

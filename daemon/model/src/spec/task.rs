@@ -31,7 +31,7 @@ api_struct! {
         pub templates: Option<Vec<Template>> = "Templates",
         pub dispatch_payload: Option<DispatchPayloadConfig> = "DispatchPayload",
         pub volume_mounts: Option<Vec<VolumeMount>> = "VolumeMounts",
-        pub csi_plugin_config: Option<TaskCSIPluginConfig> = "CSIPluginConfig" [omit],
+        pub csi_plugin_config: Option<TaskCSIPluginConfig> = "CSIPluginConfig" [omit_empty],
         pub leader: bool = "Leader",
         pub shutdown_delay: Duration = "ShutdownDelay",
         pub kill_signal: String = "KillSignal",
@@ -94,7 +94,7 @@ api_struct! {
         pub wait: Option<WaitConfig> = "Wait",
         pub err_missing_key: Option<bool> = "ErrMissingKey",
         /// Not in Nomad: `go` or `tera`.
-        pub engine: Option<String> = "Engine" [omit],
+        pub engine: Option<String> = "Engine" [omit_empty],
     }
 
     /// The quiescence timers that batch changes to a template.

@@ -20,7 +20,7 @@ api_struct! {
         pub capacity_min: String = "CapacityMin",
         pub capacity_max: String = "CapacityMax",
         pub parameters: BTreeMap<String, String> = "Parameters",
-        pub force_detach_after: Duration = "ForceDetachAfter" [omit],
+        pub force_detach_after: Duration = "ForceDetachAfter" [omit_empty],
     }
 
     /// Registers or creates CSI volumes; the response to a create has the same form.
@@ -52,7 +52,7 @@ api_struct! {
     /// Snapshots to create, or those that were created or listed.
     pub struct CSISnapshots {
         pub next_token: String = "NextToken",
-        pub snapshots: Vec<CSISnapshot> = "Snapshots" [empty],
+        pub snapshots: Vec<CSISnapshot> = "Snapshots" [never_null],
     }
 
     /// A volume as its storage provider lists it.
@@ -70,7 +70,7 @@ api_struct! {
     /// A page of a storage provider's volumes.
     pub struct CSIVolumeListExternalResponse {
         pub next_token: String = "NextToken",
-        pub volumes: Vec<CSIVolumeExternalStub> = "Volumes" [empty],
+        pub volumes: Vec<CSIVolumeExternalStub> = "Volumes" [never_null],
     }
 
     /// A claim on a CSI volume, as the API shows it.

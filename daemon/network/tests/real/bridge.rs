@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nomadd_network::{Mode, RestoredNetwork};
 
-use crate::support::{CLEAN, TestHost, in_new_namespace, port_mapping, request, sh, sh_in_namespace};
+use crate::support::{NO_LEFTOVERS, TestHost, in_new_namespace, port_mapping, request, sh, sh_in_namespace};
 
 /// A server in a namespace that sends its name to every client. It is killed on drop.
 struct Greeter(std::process::Child);
@@ -76,7 +76,7 @@ fn host_port_is_forwarded_and_teardown_is_complete() {
 
         drop(_greeter);
         networks.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
         networks.detach("a-1").await.unwrap();
     });
 }
@@ -101,7 +101,7 @@ fn traffic_to_a_host_loopback_listener_is_not_forwarded() {
         host_listener.join().unwrap();
         drop(greeter);
         networks.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -128,7 +128,7 @@ fn namespace_cannot_reach_the_hosts_loopback() {
         assert_eq!(String::from_utf8_lossy(&first_packet[..length]), "172.26.64.1");
 
         networks.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -152,7 +152,7 @@ fn namespaces_have_separate_addresses_and_loopbacks() {
         assert!(refused.contains("refused") || refused.contains("connect"), "{refused}");
         networks.detach("a-1").await.unwrap();
         networks.detach("a-2").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -220,7 +220,7 @@ fn bridge_rules_are_restored_after_a_firewall_reload() {
         assert_eq!(rules.matches("-i nomad").count(), 1, "{rules}");
         networks.detach("a-1").await.unwrap();
         networks.detach("a-2").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -239,7 +239,7 @@ fn mode_none_has_only_a_loopback_interface() {
             "unprivileged users may bind any port"
         );
         networks.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -254,7 +254,7 @@ fn dual_stack_bridge_assigns_ipv4_and_ipv6_addresses() {
         let output = sh_in_namespace(attachment.namespace.as_ref().unwrap(), "ip -6 -br addr show eth0");
         assert!(output.contains(&attachment.address6), "{output}");
         networks.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -276,9 +276,9 @@ fn custom_cni_network_is_set_up_from_its_conflist() {
         let resolv_conf_mount = attachment.files.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
         assert!(std::fs::read_to_string(&resolv_conf_mount.0).unwrap().contains("nameserver 10.9.9.9"));
         networks.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
         let error = networks.attach(&request("a-2", Mode::Cni("other".to_owned()))).await.unwrap_err();
         assert!(error.to_string().contains("\"other\""), "{error}");
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }

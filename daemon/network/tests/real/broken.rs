@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nomadd_network::{Mode, RestoredNetwork};
 
-use crate::support::{CLEAN, TestHost, in_new_namespace, port_mapping, request};
+use crate::support::{NO_LEFTOVERS, TestHost, in_new_namespace, port_mapping, request};
 
 /// Far longer than any working plugin takes.
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,7 +40,7 @@ fn plugin_failure_is_reported_and_rolled_back() {
         let script = r#"cat >/dev/null; [ "$CNI_COMMAND" = DEL ] && exit 0; echo '{"code":7,"msg":"no more ports","details":"28080"}'; exit 1"#;
         let message = attach_error_with_portmap(&test_host, script, LONG_TIMEOUT).await;
         assert!(message.contains("the CNI plugin \"portmap\" failed: no more ports: 28080"), "{message}");
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -56,7 +56,7 @@ fn hanging_invalid_or_endless_plugin_is_reported() {
         ] {
             let message = attach_error_with_portmap(&test_host, &script, timeout).await;
             assert!(message.contains(expected), "{script}: {message}");
-            assert_eq!(test_host.leftovers(), CLEAN, "{script}");
+            assert_eq!(test_host.leftovers(), NO_LEFTOVERS, "{script}");
         }
     });
 }
@@ -69,7 +69,7 @@ fn missing_plugin_error_lists_the_search_path() {
         let error = test_host.networks(config).attach(&request("a-1", Mode::Bridge)).await.unwrap_err();
         let message = error_chain(&error);
         assert!(message.contains("\"bridge\" is missing; looked for in /nowhere/cni"), "{message}");
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -88,7 +88,7 @@ fn failed_teardown_at_startup_blocks_its_port_and_is_retried() {
         let concurrent_check = async { new_agent.pending_teardowns_with_port(&BTreeSet::from([28_080])) };
         let ((), pending_teardowns) = tokio::join!(new_agent.remove_unused(vec!["a-1".to_owned()]), concurrent_check);
         assert_eq!(pending_teardowns, [("a-1".to_owned(), 28_080)]);
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -121,11 +121,11 @@ fn partial_setup_of_a_dead_agent_is_removed() {
         let new_agent = test_host.networks(test_host.config());
         assert_eq!(new_agent.restore("a-1"), RestoredNetwork::Broken);
         new_agent.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
         let attachment = new_agent.attach(&network_request).await.unwrap();
         assert!(!attachment.address.is_empty());
         new_agent.detach("a-1").await.unwrap();
-        assert_eq!(test_host.leftovers(), CLEAN);
+        assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
     });
 }
 
@@ -155,7 +155,7 @@ fn teardown_waits_for_or_kills_an_orphaned_plugin() {
             test_host.networks(config).detach("a-1").await.unwrap();
             orphan.wait().unwrap();
             assert_eq!(std::fs::read_to_string(directory.join("portmap.done")).unwrap(), expected);
-            assert_eq!(test_host.leftovers(), CLEAN);
+            assert_eq!(test_host.leftovers(), NO_LEFTOVERS);
         });
     }
 }

@@ -65,10 +65,10 @@ impl TestHost {
     /// Waits until the host is clean. The kernel removes a namespace's interfaces asynchronously.
     pub async fn wait_until_clean(&self) {
         let deadline = Instant::now() + Duration::from_secs(60);
-        while self.leftovers() != CLEAN && Instant::now() < deadline {
+        while self.leftovers() != NO_LEFTOVERS && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert_eq!(self.leftovers(), CLEAN);
+        assert_eq!(self.leftovers(), NO_LEFTOVERS);
     }
     /// Lists everything that plugins leave on a host: namespaces, veth pairs, address leases and per-allocation rules.
     pub fn leftovers(&self) -> String {
@@ -87,7 +87,7 @@ impl TestHost {
 }
 
 /// The result of `TestHost::leftovers` on a clean host.
-pub const CLEAN: &str = "veth=0 rules=0 admitted=0";
+pub const NO_LEFTOVERS: &str = "veth=0 rules=0 admitted=0";
 
 /// The path of the executor, which a workspace build puts above the directory of test binaries.
 fn executor_path() -> PathBuf {

@@ -301,7 +301,7 @@ impl Loader<'_> {
         } else {
             format!("has {}", available.join(", "))
         };
-        Failure::unrecoverable(format!("it has no image {}; it {available}", self.reference.familiar()))
+        Failure::unrecoverable(format!("it has no image {}; it {available}", self.reference.familiar_name()))
     }
 
     /// Unpacks the layers that the store does not have.

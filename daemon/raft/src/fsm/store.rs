@@ -14,9 +14,9 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use super::{AppliedState, Fsm, Subscribers, Work};
 use crate::shared::run_blocking;
 use crate::snapshots::SnapshotFile;
-use crate::types::{LogId, SnapshotMeta, StoredMembership, Types};
+use crate::types::{LogId, RaftTypes, SnapshotMeta, StoredMembership};
 
-type SnapshotOf = openraft::type_config::alias::SnapshotOf<Types, SnapshotFile>;
+type SnapshotOf = openraft::type_config::alias::SnapshotOf<RaftTypes, SnapshotFile>;
 
 fn to_snapshot(file: SnapshotFile) -> SnapshotOf {
     Snapshot { meta: file.meta.clone(), snapshot: file }
@@ -30,7 +30,7 @@ pub(crate) struct SnapshotBuilder {
     existing: Option<SnapshotFile>,
 }
 
-impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+impl RaftSnapshotBuilder<RaftTypes> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf, io::Error> {
@@ -44,7 +44,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-impl RaftStateMachine<Types> for Fsm {
+impl RaftStateMachine<RaftTypes> for Fsm {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = SnapshotBuilder;
 
@@ -55,7 +55,7 @@ impl RaftStateMachine<Types> for Fsm {
 
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<RaftTypes>, io::Error>> + Unpin + OptionalSend,
     {
         let mut entries = entries;
         let mut batch = Vec::new();

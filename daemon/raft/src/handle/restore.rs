@@ -96,7 +96,7 @@ impl Raft {
 
     /// Proposes the chunks of a restore.
     async fn propose_chunks(&self, snapshot_bytes: &[u8], state: State) -> Result<u64, SnapshotError> {
-        let restore_id = self.0.runtime.seeds.seed();
+        let restore_id = self.0.runtime.random.next_u64();
         self.0.shared.published.set_prepared_restore(Some((restore_id, state)));
         let write = async {
             // Keep few enough chunks in flight that other writes can interleave, but several so that they share a disk

@@ -3,7 +3,7 @@
 use nomadd_state::CommandSet;
 use openraft::EntryPayload;
 
-use super::record::{ENTRY, decode_entry};
+use super::record::{ENTRY_RECORD, decode_entry};
 use super::segments::{LogContents, SegmentPosition, parse_segment};
 use crate::frame::{self, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::fsm;
@@ -29,7 +29,7 @@ pub fn check_segment(bytes: &[u8]) -> Result<SegmentStats, String> {
     let mut stats = SegmentStats { entries: contents.positions.len(), commands: 0, torn_bytes: contents.torn_bytes };
     let mut batch_offset = SEGMENT_HEADER_BYTES;
     while let Some(batch) = frame::decode_batch(bytes, batch_offset, segment.header.salt) {
-        for record in batch.records.iter().filter(|record| record.kind == ENTRY) {
+        for record in batch.records.iter().filter(|record| record.kind == ENTRY_RECORD) {
             let entry = decode_entry(record.body(bytes))?;
             if let EntryPayload::Normal(proposal) = entry.payload {
                 fsm::decode_command(&proposal, CommandSet::CURRENT)?;

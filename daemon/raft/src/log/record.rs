@@ -8,7 +8,7 @@ use crate::membership::{ServerId, StoredServers};
 use crate::types::{Entry, LogId, Payload, Proposal, Vote, log_id};
 
 /// Record kinds.
-pub(crate) const ENTRY: u8 = 1;
+pub(crate) const ENTRY_RECORD: u8 = 1;
 pub(crate) const VOTE: u8 = 2;
 pub(crate) const COMMITTED: u8 = 3;
 pub(crate) const TRUNCATE: u8 = 4;

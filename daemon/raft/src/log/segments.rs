@@ -298,7 +298,7 @@ impl Segments {
             }
             match change {
                 Change::Entry(stored) => {
-                    let range = self.batch.push(self.salt, record::ENTRY, &[&stored.header, &stored.payload]);
+                    let range = self.batch.push(self.salt, record::ENTRY_RECORD, &[&stored.header, &stored.payload]);
                     positions.push(EntryPosition {
                         segment: self.newest_number(),
                         term: stored.log_id.leader_id.term,
@@ -508,7 +508,7 @@ fn replay_record(
     contents: &mut LogContents,
 ) -> Result<(), String> {
     match kind {
-        record::ENTRY => {
+        record::ENTRY_RECORD => {
             let (index, term, payload_kind) = record::decode_entry_header(body).ok_or("an entry is too short")?;
             if index != contents.next_index() {
                 return Err(format!("found entry {index} instead of entry {}", contents.next_index()));

@@ -10,13 +10,13 @@ use openraft::{OptionalSend, RaftLogReader};
 
 use super::{Log, WriteRequest, lock, record};
 use crate::network;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::{Entry, LogId, RaftTypes, Vote};
 use crate::wire;
 
 /// How many entries are read at a time for replication.
 const READ_BATCH: u64 = 256;
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<RaftTypes> for Log {
     async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: B,
@@ -60,10 +60,10 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<RaftTypes> for Log {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
+    async fn get_log_state(&mut self) -> Result<LogState<RaftTypes>, io::Error> {
         let view = lock(&self.0.view);
         Ok(LogState { last_purged_log_id: view.purged.or(view.previous), last_log_id: view.last })
     }
@@ -86,7 +86,7 @@ impl RaftLogStorage<Types> for Log {
         let view = lock(&self.0.view);
         Ok(view.committed.min(view.last))
     }
-    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<RaftTypes>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,

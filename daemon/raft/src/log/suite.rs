@@ -17,8 +17,8 @@ use crate::disk::{Disk, RealDisk};
 use crate::fsm::{AppliedState, Fsm, PublishedState};
 use crate::membership::ServerId;
 use crate::snapshots::{SnapshotFile, Snapshots};
-use crate::testing::Scratch;
-use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id};
+use crate::testing::TempDir;
+use crate::types::{Entry, LogId, RaftTypes, SnapshotMeta, StoredMembership, Vote, log_id};
 
 impl From<u64> for ServerId {
     fn from(number: u64) -> Self {
@@ -30,10 +30,10 @@ impl From<u64> for ServerId {
 /// which openraft itself never does.
 struct AnyStartIndexLog(Log);
 
-impl RaftLogStorage<Types> for AnyStartIndexLog {
+impl RaftLogStorage<RaftTypes> for AnyStartIndexLog {
     type LogReader = Log;
 
-    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<RaftTypes>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -45,7 +45,7 @@ impl RaftLogStorage<Types> for AnyStartIndexLog {
         }
         self.0.append(entries, done).await
     }
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<RaftTypes>> {
         self.0.get_log_state().await
     }
     async fn get_log_reader(&mut self) -> Log {
@@ -72,9 +72,9 @@ impl RaftLogStorage<Types> for AnyStartIndexLog {
 /// server's directory.
 struct SnapshotCopyingFsm(Fsm);
 
-impl RaftStateMachine<Types> for SnapshotCopyingFsm {
+impl RaftStateMachine<RaftTypes> for SnapshotCopyingFsm {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = <Fsm as RaftStateMachine<Types>>::SnapshotBuilder;
+    type SnapshotBuilder = <Fsm as RaftStateMachine<RaftTypes>>::SnapshotBuilder;
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, sent: SnapshotFile) -> io::Result<()> {
         let path = self.0.snapshots.directory().join("received.tmp");
@@ -86,7 +86,7 @@ impl RaftStateMachine<Types> for SnapshotCopyingFsm {
     }
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<RaftTypes>>> + Unpin + OptionalSend,
     {
         self.0.apply(entries).await
     }
@@ -96,12 +96,12 @@ impl RaftStateMachine<Types> for SnapshotCopyingFsm {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         self.0.get_snapshot_builder().await
     }
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotFile>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<RaftTypes, SnapshotFile>>> {
         self.0.get_current_snapshot().await
     }
 }
 
-fn open(scratch: &Scratch) -> (WriterHandle, Log, Fsm) {
+fn open(scratch: &TempDir) -> (WriterHandle, Log, Fsm) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let published = Arc::new(PublishedState::new(AppliedState::default()));
     let (snapshots, _) = Snapshots::open(Arc::clone(&disk), &scratch.0.join("snapshots"), CommandSet::CURRENT).unwrap();
@@ -114,11 +114,11 @@ fn open(scratch: &Scratch) -> (WriterHandle, Log, Fsm) {
 
 struct DiskStoreBuilder;
 
-impl StoreBuilder<Types, AnyStartIndexLog, SnapshotCopyingFsm, (WriterHandle, Scratch)> for DiskStoreBuilder {
+impl StoreBuilder<RaftTypes, AnyStartIndexLog, SnapshotCopyingFsm, (WriterHandle, TempDir)> for DiskStoreBuilder {
     async fn build(
         &self,
-    ) -> Result<((WriterHandle, Scratch), AnyStartIndexLog, SnapshotCopyingFsm), StorageError<Types>> {
-        let scratch = Scratch::new("suite");
+    ) -> Result<((WriterHandle, TempDir), AnyStartIndexLog, SnapshotCopyingFsm), StorageError<RaftTypes>> {
+        let scratch = TempDir::new("suite");
         let (writer, log, fsm) = open(&scratch);
         Ok(((writer, scratch), AnyStartIndexLog(log), SnapshotCopyingFsm(fsm)))
     }
@@ -131,7 +131,7 @@ async fn the_log_and_the_state_machine_pass_openrafts_storage_suite() {
 
 #[tokio::test]
 async fn a_snapshot_beyond_a_stale_entry_of_a_higher_term_leaves_no_gap() {
-    let scratch = Scratch::new("gap");
+    let scratch = TempDir::new("gap");
     let blank = |term, index| Entry { log_id: log_id(term, index), payload: openraft::EntryPayload::Blank };
     let (writer, mut log, _) = open(&scratch);
     log.append([blank(0, 0), blank(5, 1)], IOFlushed::noop()).await.unwrap();

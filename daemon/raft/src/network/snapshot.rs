@@ -14,7 +14,7 @@ use openraft::raft::SnapshotResponse;
 use super::{Peer, PeerError};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::snapshots::SnapshotFile;
-use crate::types::{Types, Vote};
+use crate::types::{RaftTypes, Vote};
 use crate::wire::{self, MAX_CHUNK_BYTES, SnapshotChunk, SnapshotChunkResponse};
 
 /// The timeout of one chunk.
@@ -22,7 +22,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the receiver to install the snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-type SendError = StreamingError<Types>;
+type SendError = StreamingError<RaftTypes>;
 
 fn disk_error(error: &io::Error) -> SendError {
     tracing::error!(%error, "cannot read a snapshot that another server needs");
@@ -34,7 +34,7 @@ pub(super) async fn send(
     peer: &Peer,
     vote: Vote,
     snapshot: SnapshotFile,
-) -> Result<SnapshotResponse<Types>, SendError> {
+) -> Result<SnapshotResponse<RaftTypes>, SendError> {
     let (disk, path) = (Arc::clone(&peer.shared.disk), snapshot.path.clone());
     // The open file stays readable even if a newer snapshot replaces it.
     let opened =

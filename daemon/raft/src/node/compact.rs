@@ -7,7 +7,7 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use nomadd_text::error_chain;
 
-use super::{RaftNode, Running};
+use super::{RaftNode, RunningNode};
 use crate::error::SnapshotError;
 use crate::fsm::AppliedState;
 use crate::shared::{Core, run_blocking};
@@ -66,9 +66,9 @@ impl RaftNode {
     /// leaves either the old state with its log or the new snapshot.
     pub(super) async fn restore(
         &mut self,
-        running: Running,
+        running: RunningNode,
         state: State,
-    ) -> (Result<u64, SnapshotError>, Option<Running>) {
+    ) -> (Result<u64, SnapshotError>, Option<RunningNode>) {
         self.mark_unavailable("a snapshot is being restored".into());
         let log = running.core.log.clone();
         self.shut_down_consensus(running).await;

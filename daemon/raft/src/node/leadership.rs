@@ -95,7 +95,7 @@ impl RaftNode {
     fn finish_joint_consensus(
         &mut self,
         core: &Core,
-        metrics: &openraft::RaftMetrics<crate::types::Types>,
+        metrics: &openraft::RaftMetrics<crate::types::RaftTypes>,
         is_leader: bool,
     ) {
         let latest_membership = &metrics.membership_config;
@@ -126,7 +126,7 @@ impl RaftNode {
     fn publish_membership(
         &mut self,
         core: &Core,
-        metrics: &openraft::RaftMetrics<crate::types::Types>,
+        metrics: &openraft::RaftMetrics<crate::types::RaftTypes>,
         is_leader: bool,
     ) {
         let latest_membership = &metrics.membership_config;

@@ -13,7 +13,7 @@ use nomadd_text::error_chain;
 use openraft::{ServerState, SnapshotPolicy};
 use tokio::sync::mpsc;
 
-use super::{RaftNode, Running};
+use super::{RaftNode, RunningNode};
 use crate::config::Bootstrap;
 use crate::error::OpenError;
 use crate::fsm::{AppliedState, Subscribers};
@@ -34,7 +34,7 @@ const REPLAY_BATCH: u64 = 1024;
 
 impl RaftNode {
     /// Stops openraft and the log writer, and publishes that there is no leader.
-    pub(super) async fn stop(&self, running: Running) {
+    pub(super) async fn stop(&self, running: RunningNode) {
         self.shut_down_consensus(running).await;
         self.shared.leadership.send_modify(|leadership| {
             *leadership = Leadership { is_leader: false, leader: None, ..leadership.clone() };
@@ -42,7 +42,7 @@ impl RaftNode {
     }
 
     /// Stops openraft and the log writer. Nothing is applied after this returns.
-    pub(super) async fn shut_down_consensus(&self, mut running: Running) {
+    pub(super) async fn shut_down_consensus(&self, mut running: RunningNode) {
         self.shared.core.store(None);
         if running.core.raft.shutdown().await.is_err() {
             tracing::error!("Raft panicked");
@@ -54,9 +54,9 @@ impl RaftNode {
 
     /// Opens the log and starts openraft. On return a single voter is the leader. `is_first_start` is false for a
     /// restart within the process.
-    pub(super) async fn start(&mut self, is_first_start: bool) -> Result<(Running, RecoveryInfo), OpenError> {
+    pub(super) async fn start(&mut self, is_first_start: bool) -> Result<(RunningNode, RecoveryInfo), OpenError> {
         let published = Arc::clone(&self.shared.published);
-        let salt = self.config.runtime.seeds.seed() as u32;
+        let salt = self.config.runtime.random.next_u64() as u32;
         let applied_before = published.applied_count();
         let growth_notify = (Arc::clone(&self.shared.growth_notify), self.config.limits.snapshot_bytes.max(1));
         let disk = Arc::clone(&self.config.disk);
@@ -171,7 +171,7 @@ impl RaftNode {
         self.shared.core.store(Some(Arc::clone(&core)));
         self.shared.update_election_flag();
         self.publish_leadership(&core);
-        Ok((Running { core, writer, fsm_dropped }, recovery))
+        Ok((RunningNode { core, writer, fsm_dropped }, recovery))
     }
 
     /// Applies a new `peers.json`: rewrites the snapshot with its membership, then renames the file.

@@ -17,12 +17,12 @@ use crate::log::record;
 use crate::log::segments::{Change, Segments};
 use crate::membership::Server;
 use crate::node::start::wait_with_warnings;
-use crate::testing::Scratch;
+use crate::testing::TempDir;
 use crate::types::{Entry, Proposal, log_id};
 
 #[tokio::test]
 async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
-    let scratch = Scratch::new("unknown");
+    let scratch = TempDir::new("unknown");
     let config = || Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, Runtime::real(1));
     let (raft, _) = Raft::open(config()).await.unwrap();
     let last = raft.propose(Command::Noop).await.unwrap().index;
@@ -92,7 +92,7 @@ impl Recorder for MetricNames {
 async fn writes_and_elections_use_nomads_metric_names() {
     let names = MetricNames::default();
     let _recorder = metrics::set_default_local_recorder(&names);
-    let scratch = Scratch::new("told");
+    let scratch = TempDir::new("told");
     // A simulated runtime does all work on this thread, the only one that the recorder sees.
     let runtime = Runtime::simulated(1);
     let config = Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, runtime);

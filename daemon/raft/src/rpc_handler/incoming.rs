@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use crate::disk::{DiskFile, OpenMode};
 use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, SnapshotFile};
-use crate::space::Size;
+use crate::space::ByteSize;
 use crate::types::Vote;
 use crate::wire::{Reply, SnapshotChunk, SnapshotChunkResponse, WireLogId};
 
@@ -68,7 +68,7 @@ pub(super) async fn receive_chunk(
         return failure_reply("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
     if chunk.size > shared.limits.max_restore_bytes {
-        let (size, max) = (Size(chunk.size), Size(shared.limits.max_restore_bytes));
+        let (size, max) = (ByteSize(chunk.size), ByteSize(shared.limits.max_restore_bytes));
         return failure_reply(format!("the snapshot is {size}, but this server accepts at most {max}"));
     }
     let mut incoming = shared.incoming_snapshot.0.lock().await;
@@ -96,8 +96,8 @@ pub(super) async fn receive_chunk(
             return failure_reply(format!(
                 "no space for the snapshot in {}: {} free, {} needed; free some space on that file system, then it is sent again",
                 shared.snapshots.directory().display(),
-                Size(free),
-                Size(needed)
+                ByteSize(free),
+                ByteSize(needed)
             ));
         }
         let path = shared.snapshots.directory().join("incoming.tmp");

@@ -6,7 +6,7 @@ use std::process::Command as Process;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use nomadd_raft::{ProposeError, Raft, Size};
+use nomadd_raft::{ByteSize, ProposeError, Raft};
 use nomadd_state::{Command, NodeStatusSet};
 
 use crate::support::{TempDirectory, config, config_at, faulty_config, has_namespace, open, upsert, wait_until};
@@ -109,7 +109,7 @@ async fn low_disk_space_rejects_writes_until_space_is_freed() {
     };
     let text = error.to_string();
     assert!(
-        matches!(error, ProposeError::DiskFull { free: Size(267_386_880), needed: Size(268_435_456), .. }),
+        matches!(error, ProposeError::DiskFull { free: ByteSize(267_386_880), needed: ByteSize(268_435_456), .. }),
         "{text}"
     );
     assert!(

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nomadd_raft::disk::Faults;
-use nomadd_raft::{OpenError, ProposeError, Raft, Role, Size};
+use nomadd_raft::{ByteSize, OpenError, ProposeError, Raft, Role};
 use nomadd_state::{Command, CommandSet, CommandSetRaise, Rehearsal, Table, WatchKey};
 use support::{TempDirectory, config, faulty_config, has_namespace, open, upsert};
 
@@ -99,7 +99,7 @@ async fn oversized_command_is_rejected_and_changes_nothing() {
     let (raft, _) = open(config).await.unwrap();
     let before = raft.applied_index();
     let error = raft.propose(upsert(&"x".repeat(20_000))).await.unwrap_err();
-    assert!(matches!(error, ProposeError::TooLarge { max: Size(10_000), .. }), "{error}");
+    assert!(matches!(error, ProposeError::TooLarge { max: ByteSize(10_000), .. }), "{error}");
     assert_eq!(raft.applied_index(), before);
     raft.shutdown().await;
 }

@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_runtime::TaskKind;
 use nomadd_text::without_errno;
 use rustls::pki_types::ServerName;
@@ -129,7 +129,7 @@ type PendingLookup = Mutex<Option<futures_util::future::Shared<BoxFuture<'static
 #[derive(Debug)]
 pub(crate) struct PoolSlot {
     pub(crate) address: String,
-    pub(crate) region: Text,
+    pub(crate) region: SharedStr,
     pub(crate) call_permits: Arc<Semaphore>,
     /// Keeps subscriptions to data from taking the streams that heartbeats need.
     pub(crate) watch_permits: Arc<Semaphore>,
@@ -144,7 +144,7 @@ pub(crate) struct PoolSlot {
 }
 
 impl PoolSlot {
-    pub(crate) fn new(address: String, region: Text, limits: &Limits) -> Self {
+    pub(crate) fn new(address: String, region: SharedStr, limits: &Limits) -> Self {
         Self {
             address,
             region,

@@ -21,7 +21,7 @@ use super::sockets::{Accept, TcpAcceptor};
 use super::{CONNECTION_WINDOW, Network, NetworkShared, TaskExecutor, UpgradeMode};
 use crate::connection::Service;
 use crate::peer::{Identity, Link, LinkEnd, Peer, Role};
-use crate::tls::{CertificateRole, Trust, certificate_role, dns_names, explain_listener_error};
+use crate::tls::{CertificateRole, TrustStore, certificate_role, dns_names, explain_listener_error};
 use crate::tunnel::Tunnel;
 
 /// The RPC port cannot be bound.
@@ -275,7 +275,7 @@ impl Acceptor {
         }
     }
 
-    async fn serve(&self, stream: Tunnel, from: SocketAddr, identity: Option<Identity>, trust: Arc<Trust>) {
+    async fn serve(&self, stream: Tunnel, from: SocketAddr, identity: Option<Identity>, trust: Arc<TrustStore>) {
         let limits = self.shared.config.limits;
         let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), trust);
         let (closer, link) = Link::for_connection(Arc::clone(&stats));

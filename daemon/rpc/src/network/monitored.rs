@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use super::rejection::MAX_REJECTION_SIZE;
-use crate::tls::Trust;
+use crate::tls::TrustStore;
 use crate::tunnel::Tunnel;
 
 /// Why a connection closed.
@@ -89,11 +89,15 @@ pub(crate) struct MonitoredStream {
     /// How many more of the first bytes to record.
     prefix_remaining: usize,
     /// Revoked when a CA is removed, which closes the connection.
-    trust: Arc<Trust>,
+    trust: Arc<TrustStore>,
 }
 
 impl MonitoredStream {
-    pub(crate) fn new(inner: Tunnel, read_timeout: ReadTimeout, trust: Arc<Trust>) -> (Self, Arc<ConnectionStats>) {
+    pub(crate) fn new(
+        inner: Tunnel,
+        read_timeout: ReadTimeout,
+        trust: Arc<TrustStore>,
+    ) -> (Self, Arc<ConnectionStats>) {
         let stats = Arc::<ConnectionStats>::default();
         let last_received = Instant::now();
         let timer = Box::pin(tokio::time::sleep_until(last_received + read_timeout.0));
@@ -136,7 +140,7 @@ impl AsyncRead for MonitoredStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // Checked at least once a second, when a ping arrives.
-        if this.trust.is_revoked() {
+        if this.trust.is_ca_removed() {
             let reason = "a CA was removed from tls.ca_file after the connection was opened";
             return Poll::Ready(Err(this.record_failure(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
         }

@@ -28,10 +28,10 @@ pub trait Accept: Send + Sync + std::fmt::Debug {
 
 /// Real TCP sockets.
 #[derive(Clone, Copy, Debug)]
-pub struct Tcp;
+pub struct TcpSockets;
 
 #[async_trait]
-impl Sockets for Tcp {
+impl Sockets for TcpSockets {
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         Ok(lookup_host(address).await?.collect())
     }

@@ -1,6 +1,6 @@
 //! Derives a role and region from the names in a certificate.
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use rustls::pki_types::CertificateDer;
 
 use crate::peer::{Identity, Role};
@@ -33,7 +33,8 @@ pub(crate) fn certificate_role(names: &[String], local_region: &str) -> Certific
         let first = regions.next()?;
         Some(if regions.any(|region| region == local_region) { local_region.to_owned() } else { first })
     };
-    let agent = |role, region: String| CertificateRole::Agent(Identity { role, region: Text::from(region.as_str()) });
+    let agent =
+        |role, region: String| CertificateRole::Agent(Identity { role, region: SharedStr::from(region.as_str()) });
     if let Some(region) = region_for_role("server") {
         agent(Role::Server, region)
     } else if let Some(region) = region_for_role("client") {

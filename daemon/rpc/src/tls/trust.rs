@@ -10,21 +10,21 @@ use tokio::sync::Notify;
 
 /// Tracks whether all CAs that were trusted when a connection opened are still trusted.
 #[derive(Debug, Default)]
-pub struct Trust {
+pub struct TrustStore {
     is_revoked: AtomicBool,
     revocation: Notify,
 }
 
-impl Trust {
+impl TrustStore {
     /// Whether one of the CAs has been removed from `tls.ca_file`.
-    pub fn is_revoked(&self) -> bool {
+    pub fn is_ca_removed(&self) -> bool {
         self.is_revoked.load(Ordering::Acquire)
     }
     /// Resolves when one of the CAs is removed.
-    pub async fn revoked(&self) {
+    pub async fn ca_removed(&self) {
         // Register before checking, so that no notification is missed.
         let revocation = self.revocation.notified();
-        if !self.is_revoked() {
+        if !self.is_ca_removed() {
             revocation.await;
         }
     }
@@ -36,11 +36,11 @@ impl Trust {
 
 /// The trusted CAs, and the trust handle shared by the connections opened under them.
 #[derive(Debug, Default)]
-pub(super) struct Roots(Mutex<(Option<Arc<RootCertStore>>, Arc<Trust>)>);
+pub(super) struct Roots(Mutex<(Option<Arc<RootCertStore>>, Arc<TrustStore>)>);
 
 impl Roots {
     /// The trust handle for a new connection.
-    pub(super) fn trust(&self) -> Arc<Trust> {
+    pub(super) fn trust(&self) -> Arc<TrustStore> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).1)
     }
     /// Replaces the CAs. If one was removed, all existing connections close, because their issuers are not tracked.

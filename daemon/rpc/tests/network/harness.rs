@@ -155,7 +155,7 @@ pub fn dialer(config: NetworkConfig) -> Network {
 
 /// Connects a new dialing agent to an address.
 pub fn dial(config: NetworkConfig, address: SocketAddr) -> Arc<dyn Connection> {
-    dialer(config).connection(&address.to_string(), TrafficClass::Calls)
+    dialer(config).connection(&address.to_string(), TrafficClass::SmallRpcs)
 }
 
 /// Limits that detect a dead peer quickly but tolerate a briefly overloaded machine.

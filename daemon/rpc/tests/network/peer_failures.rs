@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nomadd_rpc::network::{Sockets, Tcp};
+use nomadd_rpc::network::{Sockets, TcpSockets};
 use nomadd_rpc::{LinkEnd, Method, NetworkConfig, Reachability, RpcError, TrafficClass, Tunnel};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -53,7 +53,7 @@ async fn closed_port_is_reported_as_connection_refused() {
     let address = listener.local_addr().unwrap();
     drop(listener);
     let network = dialer(NetworkConfig::plaintext("global"));
-    let error = echo_call(&*network.connection(&address.to_string(), TrafficClass::Calls)).await.unwrap_err();
+    let error = echo_call(&*network.connection(&address.to_string(), TrafficClass::SmallRpcs)).await.unwrap_err();
     assert!(matches!(error, RpcError::ConnectionRefused { .. }), "{error:?}");
     assert_eq!(error.reachability(), Reachability::PortClosed);
     assert!(error.is_transient() && !error.may_have_taken_effect());
@@ -63,7 +63,7 @@ async fn closed_port_is_reported_as_connection_refused() {
 #[tokio::test]
 async fn unresolvable_address_is_reported() {
     let network = dialer(NetworkConfig::plaintext("global"));
-    let error = echo_call(&*network.connection("nowhere.invalid:4647", TrafficClass::Calls)).await.unwrap_err();
+    let error = echo_call(&*network.connection("nowhere.invalid:4647", TrafficClass::SmallRpcs)).await.unwrap_err();
     assert!(matches!(error, RpcError::Unresolvable { .. }), "{error:?}");
 }
 
@@ -82,7 +82,7 @@ impl Sockets for SlowResolver {
         Ok(vec![self.address])
     }
     async fn connect(&self, address: SocketAddr) -> io::Result<Tunnel> {
-        Tcp.connect(address).await
+        TcpSockets.connect(address).await
     }
 }
 
@@ -92,7 +92,7 @@ async fn slow_dns_lookup_is_reused_by_the_next_dial() {
     let timed_out = Arc::new(watch::channel(false).0);
     let sockets = SlowResolver { address: server.address, timed_out: Arc::clone(&timed_out) };
     let config = NetworkConfig { sockets: Arc::new(sockets), ..NetworkConfig::plaintext("global") };
-    let connection = dialer(config).connection("server.lan:4647", TrafficClass::Calls);
+    let connection = dialer(config).connection("server.lan:4647", TrafficClass::SmallRpcs);
     let error = echo_call(&*connection).await.unwrap_err();
     assert!(matches!(error, RpcError::Unresolvable { .. }), "{error:?}");
     timed_out.send_replace(true);
@@ -117,7 +117,7 @@ impl Sockets for FirstAddressHangs {
             self.attempts.send_modify(|attempts| *attempts += 1);
             return std::future::pending().await;
         }
-        Tcp.connect(address).await
+        TcpSockets.connect(address).await
     }
 }
 

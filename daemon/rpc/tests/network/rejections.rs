@@ -131,7 +131,8 @@ async fn servers_of_another_region_may_call_hello_and_open_tunnels() {
     let ca = Ca::new();
     let listener = EchoServer::start(tls(ca.server())).await;
     let network = dialer(NetworkConfig::with_tls("west", ca.issue(&["server.west.nomad"])));
-    let connection = network.connection_to_region(&listener.address.to_string(), TrafficClass::Calls, &"global".into());
+    let connection =
+        network.connection_to_region(&listener.address.to_string(), TrafficClass::SmallRpcs, &"global".into());
     assert!(connection.call(Method::ServerHello, Vec::new()).await.is_ok());
     assert!(connection.tunnel(TunnelHello::Http).await.is_ok());
     assert!(connection.call(Method::NodeHeartbeat, Vec::new()).await.is_err());

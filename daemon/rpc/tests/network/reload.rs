@@ -27,7 +27,7 @@ async fn reload_affects_new_connections_and_closes_old_ones_only_when_their_ca_i
     let (server, client) = (old_ca.server(), old_ca.client());
     let listener = EchoServer::start(NetworkConfig::with_tls("global", server.clone())).await;
     let network = dialer(NetworkConfig::with_tls("global", client.clone()));
-    let existing = network.connection(&listener.address.to_string(), TrafficClass::Calls);
+    let existing = network.connection(&listener.address.to_string(), TrafficClass::SmallRpcs);
     let first_port = source_port(&listener, &*existing).await;
 
     // Both CAs are trusted, and the certificates come from the new one.
@@ -83,7 +83,7 @@ async fn reload_rejects_a_certificate_that_peers_would_reject() {
         assert!(matches!(&error, TlsError::Rejected { file, .. } if *file == files.cert), "{error:?}");
         assert!(error.to_string().contains(explanation), "{error}");
     }
-    assert!(echo_call(&*client.connection(&listener.address.to_string(), TrafficClass::Calls)).await.is_ok());
+    assert!(echo_call(&*client.connection(&listener.address.to_string(), TrafficClass::SmallRpcs)).await.is_ok());
 
     // A client may use a server certificate, and without `verify_server_hostname` one without an agent name.
     client.reload(&ca.server()).unwrap();
@@ -274,7 +274,7 @@ async fn https_verifies_client_certificates_if_configured_and_reloads() {
     let [anonymous, authenticated] = [&no_client_auth, &with_client_auth].map(|https| https.config().1);
     no_client_auth.reload(&server).unwrap();
     with_client_auth.reload(&server).unwrap();
-    assert!(!anonymous.is_revoked() && !authenticated.is_revoked());
+    assert!(!anonymous.is_ca_removed() && !authenticated.is_ca_removed());
     with_client_auth.reload(&other_ca.server()).unwrap();
-    authenticated.revoked().await;
+    authenticated.ca_removed().await;
 }

@@ -238,7 +238,7 @@ async fn one_connection_serves_all_calls_of_a_class() {
     let network = dialer(NetworkConfig::plaintext("global"));
     let address = listener.address.to_string();
     let (calls, raft, bulk) = (
-        network.connection(&address, TrafficClass::Calls),
+        network.connection(&address, TrafficClass::SmallRpcs),
         network.connection(&address, TrafficClass::Raft),
         network.connection(&address, TrafficClass::Bulk),
     );

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use nomadd_model::spec::VolumeRequest;
-use nomadd_model::{Allocation, AllocationId, CSITopology, Node, NodeId, Text};
+use nomadd_model::{Allocation, AllocationId, CSITopology, Node, NodeId, SharedStr};
 use nomadd_state::{State, StoredCsiVolume, StoredHostVolume, allocation_index, host_requests_conflict};
 
 use crate::ask::Ask;
@@ -19,7 +19,7 @@ pub struct PlannedVolumes {
     /// The allocations that it stops.
     pub stopped: BTreeSet<AllocationId>,
     /// The volumes of its placements by node: group, resolved source, request.
-    uses: HashMap<NodeId, Vec<(Text, String, VolumeRequest)>>,
+    uses: HashMap<NodeId, Vec<(SharedStr, String, VolumeRequest)>>,
 }
 
 impl PlannedVolumes {
@@ -33,7 +33,7 @@ impl PlannedVolumes {
         self.uses.entry(node).or_default().extend(uses);
     }
 
-    fn uses_on(&self, node: NodeId) -> impl Iterator<Item = &(Text, String, VolumeRequest)> {
+    fn uses_on(&self, node: NodeId) -> impl Iterator<Item = &(SharedStr, String, VolumeRequest)> {
         self.uses.get(&node).into_iter().flatten()
     }
 }

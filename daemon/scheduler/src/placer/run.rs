@@ -8,14 +8,14 @@ use std::sync::Arc;
 use nomadd_model::{AllocatedResources, Allocation, Node};
 
 use super::row_status::{CANDIDATE, ExclusionKind, OUT_OF_SCOPE, RowStatuses};
-use super::{Choice, PlacementRequest, Placer};
+use super::{NodeChoice, PlacementRequest, Placer};
 use crate::ask::{Ask, Scope};
 use crate::feasible;
 use crate::feasible::distinct::PropertyCounts;
 use crate::feasible::volumes::VolumeNeeds;
 use crate::fleet::{Row, ScoreCache};
 use crate::offer::amount_on;
-use crate::rank::binpack::{self, Amount};
+use crate::rank::binpack::{self, ResourceAmount};
 use crate::rank::index::{Entry, Index, SpreadCost};
 use crate::rank::spread::Spreads;
 
@@ -229,7 +229,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     /// The resources that the group would use on a row. For an excluded row, records the reason and returns `None`.
-    fn amount(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<Amount> {
+    fn amount(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<ResourceAmount> {
         let has_conflict = match self.ask.distinct_hosts {
             Some(Scope::Job) => count_at(&self.job_count, row) > 0,
             Some(Scope::Group) => count_at(&self.group_count, row) > 0,
@@ -334,7 +334,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     /// Finds the best node for one allocation. Call `commit` with the result before placing the next one.
-    pub fn place(&mut self, placer: &mut Placer<'_>, request: &PlacementRequest) -> Option<Choice> {
+    pub fn place(&mut self, placer: &mut Placer<'_>, request: &PlacementRequest) -> Option<NodeChoice> {
         // A node that lacked the previous allocation's volume may have this one's.
         let parked = std::mem::take(&mut self.volume_parked);
         self.unpark(placer, parked);
@@ -385,11 +385,11 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         let (entry, score, resources) = chosen?;
         self.spread_cost = cost;
         let metrics = request.detailed.then(|| Arc::new(self.detailed_metric(placer, entry.row, request)));
-        Some(Choice { row: entry.row, index: request.index, resources, score, metrics, preempted: Vec::new() })
+        Some(NodeChoice { row: entry.row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
     /// Tries one specific node.
-    pub fn place_on(&mut self, placer: &mut Placer<'_>, row: u32, request: &PlacementRequest) -> Option<Choice> {
+    pub fn place_on(&mut self, placer: &mut Placer<'_>, row: u32, request: &PlacementRequest) -> Option<NodeChoice> {
         if self.statuses.get(row) != CANDIDATE {
             return None;
         }
@@ -398,7 +398,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         let score = meta.norm_score;
         self.spread_cost = SpreadCost::default();
         let metrics = request.detailed.then(|| Arc::new(self.detailed_metric(placer, row, request)));
-        Some(Choice { row, index: request.index, resources, score, metrics, preempted: Vec::new() })
+        Some(NodeChoice { row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
     /// Runs the final checks on the selected node, and excludes the node if they fail.
@@ -465,7 +465,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     /// Commits a choice: charges the node, counts the allocation and rescores the node.
-    pub fn commit(&mut self, placer: &mut Placer<'_>, choice: &Choice) {
+    pub fn commit(&mut self, placer: &mut Placer<'_>, choice: &NodeChoice) {
         let row = choice.row;
         self.index.spend(self.spread_cost);
         let amount = match (self.ask.cores, placer.fleet.node(row)) {

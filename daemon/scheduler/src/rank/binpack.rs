@@ -1,10 +1,10 @@
 //! Per-node scores: bin packing, job anti-affinity and preemption. The formulas are Nomad's.
 
-use nomadd_state::Footprint;
+use nomadd_state::ResourceFootprint;
 
 /// An amount of resources: CPU in MHz, memory and disk in MB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Amount {
+pub struct ResourceAmount {
     /// CPU in MHz.
     pub cpu: i64,
     /// Memory in MB.
@@ -13,9 +13,9 @@ pub struct Amount {
     pub disk: i64,
 }
 
-impl Amount {
+impl ResourceAmount {
     /// The CPU, memory and disk of a footprint.
-    pub const fn from_footprint(footprint: &Footprint) -> Self {
+    pub const fn from_footprint(footprint: &ResourceFootprint) -> Self {
         Self { cpu: footprint.cpu_shares, memory: footprint.memory_mb, disk: footprint.disk_mb }
     }
     /// The sum.
@@ -65,7 +65,7 @@ pub enum Algorithm {
 
 /// The `binpack` score of a node whose use would be `used`, in 0..=1.
 #[inline]
-pub fn fit_score(algorithm: Algorithm, used: Amount, capacity: Amount) -> f64 {
+pub fn fit_score(algorithm: Algorithm, used: ResourceAmount, capacity: ResourceAmount) -> f64 {
     let free = |used: i64, capacity: i64| if capacity <= 0 { 0.0 } else { 1.0 - used as f64 / capacity as f64 };
     let pow10 = |exponent: f64| (exponent * std::f64::consts::LOG2_10).exp2();
     let total = pow10(free(used.cpu, capacity.cpu)) + pow10(free(used.memory, capacity.memory));
@@ -96,8 +96,8 @@ pub fn preemption(priorities: impl Iterator<Item = i64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn amount(cpu: i64, memory: i64) -> Amount {
-        Amount { cpu, memory, disk: 0 }
+    fn amount(cpu: i64, memory: i64) -> ResourceAmount {
+        ResourceAmount { cpu, memory, disk: 0 }
     }
 
     #[test]
@@ -127,11 +127,14 @@ mod tests {
 
     #[test]
     fn first_exceeded_dimension_is_reported() {
-        let capacity = Amount { cpu: 10, memory: 10, disk: 10 };
+        let capacity = ResourceAmount { cpu: 10, memory: 10, disk: 10 };
         for (cpu, memory, disk, expected) in
             [(11, 11, 0, Some("cpu")), (10, 11, 11, Some("memory")), (0, 0, 11, Some("disk")), (10, 10, 10, None)]
         {
-            assert_eq!(Amount::default().exceeded_dimension(Amount { cpu, memory, disk }, capacity), expected);
+            assert_eq!(
+                ResourceAmount::default().exceeded_dimension(ResourceAmount { cpu, memory, disk }, capacity),
+                expected
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{Explanation, explain_unplaced_with_capacity};
 use crate::ask::Ask;
 use crate::fleet::Fleet;
 use crate::offer::{amount_on, usable_cores};
-use crate::rank::binpack::Amount;
+use crate::rank::binpack::ResourceAmount;
 
 /// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
 pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
@@ -26,7 +26,7 @@ pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explan
 }
 
 /// The parts of an amount with their names and units.
-fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'static str); 3] {
+fn dimensions(ResourceAmount { cpu, memory, disk }: ResourceAmount) -> [(&'static str, i64, &'static str); 3] {
     [("cpu", cpu, "MHz"), ("memory", memory, "MB"), ("disk", disk, "MB")]
 }
 

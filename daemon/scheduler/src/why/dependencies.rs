@@ -1,11 +1,17 @@
 //! Explains the `depends_on` blocks that hold a group back.
 
 use nomadd_model::{DependencyState, DependencyStatus, Job, TaskGroup};
-use nomadd_state::{Gates, State};
+use nomadd_state::{DependencyGates, State};
 
 use super::{Explanation, format_command};
 
-pub(super) fn explain(state: &State, job: &Job, group: &TaskGroup, gates: &Gates, explanation: &mut Explanation) {
+pub(super) fn explain(
+    state: &State,
+    job: &Job,
+    group: &TaskGroup,
+    gates: &DependencyGates,
+    explanation: &mut Explanation,
+) {
     let applies = |status: &&DependencyStatus| status.group.is_empty() || status.group == group.name;
     for status in gates.statuses.iter().filter(applies).filter(|status| status.state != DependencyState::Met) {
         let DependencyStatus { name, condition, description, is_group, .. } = status;

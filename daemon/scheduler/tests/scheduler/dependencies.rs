@@ -7,7 +7,7 @@ use nomadd_model::{
     ClientStatus, Dependency, DependencyState, Evaluation, EvaluationStatus, Job, JobStatus, JobType, PeriodicConfig,
     TaskGroup,
 };
-use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, JobRegister, snapshot};
+use nomadd_state::{Command, JobDelete, JobDeletion, JobRegister, NamespacedKey, snapshot};
 
 use crate::fixture::{Fixture, job, modified, versioned};
 
@@ -215,7 +215,7 @@ fn completed_job_is_not_garbage_collected_while_another_depends_on_it() {
     fixture.register_and_evaluate(depending_on(job("web", 1), "migrate", Complete));
     set_first_status(&mut fixture, "migrate", ClientStatus::Complete);
     process_unblocked(&mut fixture);
-    let key = JobKey { namespace: "default".into(), id: "migrate".into() };
+    let key = NamespacedKey { namespace: "default".into(), id: "migrate".into() };
     let collect = Command::JobDelete(JobDelete { jobs: vec![JobDeletion { key, modify_index: 0 }] });
     fixture.apply(collect.clone());
     assert_eq!(dependency_states(&fixture, "web"), [DependencyState::Met]);

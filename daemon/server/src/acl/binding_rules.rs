@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nomadd_auth::claims::{MappedClaims, interpolate};
 use nomadd_filter::Filter;
-use nomadd_model::{AclAuthMethod, AclBindingRule, ObjectId, Text};
+use nomadd_model::{AclAuthMethod, AclBindingRule, ObjectId, SharedStr};
 use nomadd_state::{AclDelete, AclUpsert, State};
 
 use super::{ValidationErrors, begin_write, delete, hash, is_name, random_id, require_authoritative_region, upsert};
@@ -19,7 +19,7 @@ const MANAGEMENT: &str = "management";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Bindings {
     pub(super) management: bool,
-    pub(super) policies: BTreeSet<Text>,
+    pub(super) policies: BTreeSet<SharedStr>,
     pub(super) roles: BTreeSet<ObjectId>,
 }
 

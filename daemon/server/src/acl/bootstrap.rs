@@ -22,7 +22,7 @@ pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointRe
     if reset_index != 0 {
         let path = reset_file(server);
         let file_index = server.runtime().pool.run(move || read_reset_index(&path)).await;
-        let refusal = match file_index.map_err(|error| EndpointError::refused(error.to_string()))? {
+        let refusal = match file_index.map_err(|error| EndpointError::server_error(error.to_string()))? {
             Some(Ok(index)) if index == reset_index => None,
             Some(Ok(index)) => {
                 Some(format!("Invalid bootstrap reset index (specified {index}, reset index: {reset_index})"))

@@ -69,7 +69,7 @@ async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sende
 
 /// The loop of a leader outside the authoritative region.
 pub(crate) async fn replication_loop(server: Server) {
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 1.0);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().random, 1.0);
     loop {
         if let Err(error) = replicate_once(&server, &mut backoff).await {
             let region = upstream_region(&server).unwrap_or_default();
@@ -83,7 +83,7 @@ async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), Rp
     let sources =
         server.cluster().zip(upstream_region(server)).map(|(cluster, region)| cluster.alive_servers_in(region));
     let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
-    let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
+    let source = &sources[(server.runtime().random.next_u64() % sources.len() as u64) as usize];
     let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
     let mut state_replaced = server.watch_state_replaced();
     let connection =

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nomadd_model::update::specification_changed;
-use nomadd_model::{Deployment, Job, JobSubmission, Text};
+use nomadd_model::{Deployment, Job, JobSubmission, SharedStr};
 use nomadd_scheduler::reconcile::classify::{has_successor, is_healthy};
 use nomadd_state::{JobRegister, State};
 
@@ -45,7 +45,7 @@ impl Rollback {
     }
 
     /// The deployment's status description, with Nomad's wording.
-    pub(crate) fn describe(&self, reason: &str) -> Text {
+    pub(crate) fn describe(&self, reason: &str) -> SharedStr {
         match self {
             Self::Disabled => reason.into(),
             Self::NoStableVersion => format!("{reason} - no stable job version to auto revert to").into(),

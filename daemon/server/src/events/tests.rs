@@ -1,8 +1,8 @@
 //! Tests of the event buffer: filtering, resuming and dropping subscribers.
 
 use nomadd_model::{
-    Allocation, AllocationId, Evaluation, EvaluationId, Job, Node, NodeId, SmallMap, Task, TaskEvent, TaskEventKind,
-    TaskGroup, TaskState, Text, Time, detail,
+    Allocation, AllocationId, Evaluation, EvaluationId, Job, Node, NodeId, SharedStr, SmallMap, Task, TaskEvent,
+    TaskEventKind, TaskGroup, TaskState, Time, detail,
 };
 use nomadd_state::{EventKind, Subject};
 use serde_json::Value;
@@ -153,7 +153,7 @@ fn larger_event_has_a_larger_estimated_size() {
         let event = TaskEvent::new(TaskEventKind::Terminated, Time(1)).with_detail(detail::EXIT_CODE, 3);
         let state = TaskState { events: vec![event; events], ..TaskState::default() };
         let allocation =
-            Allocation { task_states: SmallMap::from([(Text::from("t"), state)]), ..Allocation::default() };
+            Allocation { task_states: SmallMap::from([(SharedStr::from("t"), state)]), ..Allocation::default() };
         estimated_size(&Event {
             kind: EventKind::AllocationUpdated,
             subject: Subject::Allocation(AllocationId::NONE),

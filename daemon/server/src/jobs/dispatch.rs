@@ -4,7 +4,7 @@
 
 mod validate;
 
-use nomadd_model::{EvaluationId, JobDispatchRequest, JobDispatchResponse, Text};
+use nomadd_model::{EvaluationId, JobDispatchRequest, JobDispatchResponse, SharedStr};
 use nomadd_state::{Command, CommandSet, JobDispatch, Refused, Response};
 
 use super::check_registration_allowed;
@@ -44,7 +44,11 @@ pub async fn dispatch(
             }
             Response::Refused(Refused::JobModified { .. } | Refused::JobExists | Refused::NotFound { .. }) => {}
             Response::Refused(refused) => return Err(refused.into()),
-            _ => return Err(EndpointError::refused("the dispatch was applied, but the response names no child job")),
+            _ => {
+                return Err(EndpointError::server_error(
+                    "the dispatch was applied, but the response names no child job",
+                ));
+            }
         }
     }
     Err(EndpointError::new(503, format!("job {:?} kept changing during the dispatch: try again", request.job_id)))
@@ -66,11 +70,12 @@ fn build_command(
     token: &str,
 ) -> EndpointResult<JobDispatch> {
     let state = server.state();
-    let parent =
-        state.job(namespace, &request.job_id).ok_or_else(|| EndpointError::refused("parameterized job not found"))?;
+    let parent = state
+        .job(namespace, &request.job_id)
+        .ok_or_else(|| EndpointError::server_error("parameterized job not found"))?;
     validate::check(parent, request, token, server.config().job_max_priority)
-        .map_err(|error| EndpointError::refused(error.to_string()))?;
-    let seeds = &server.runtime().seeds;
+        .map_err(|error| EndpointError::server_error(error.to_string()))?;
+    let seeds = &server.runtime().random;
     let prefix = &request.id_prefix_template;
     let separator = if prefix.is_empty() { "" } else { "-" };
     let seconds = server.now().unix_nanos() / 1_000_000_000;
@@ -78,7 +83,11 @@ fn build_command(
         namespace: parent.namespace.clone(),
         parent: parent.id.clone(),
         parent_modify_index: parent.job_modify_index,
-        id: Text::from(format!("{}/dispatch-{prefix}{separator}{seconds}-{:08x}", parent.id, seeds.seed() >> 32)),
+        id: SharedStr::from(format!(
+            "{}/dispatch-{prefix}{separator}{seconds}-{:08x}",
+            parent.id,
+            seeds.next_u64() >> 32
+        )),
         meta: request.meta.clone(),
         payload: request.payload.clone(),
         priority: request.priority,

@@ -18,14 +18,14 @@ pub async fn force_periodic(
     id: &str,
 ) -> EndpointResult<(u64, EvaluationId)> {
     if find_job(&server.state(), namespace, id)?.periodic.is_none() {
-        return Err(EndpointError::refused("can't force launch non-periodic job"));
+        return Err(EndpointError::server_error("can't force launch non-periodic job"));
     }
     let launch = PeriodicLaunch {
         namespace: namespace.into(),
         parent: id.into(),
         time: server.now(),
         forced: true,
-        evaluation_id: evaluation::new_id(&server.runtime().seeds),
+        evaluation_id: evaluation::new_id(&server.runtime().random),
     };
     match server.commit(Command::PeriodicLaunch(launch)).await?.response {
         Response::Child { index, evaluation_id, outcome: ChildOutcome::Created, .. } => Ok((index, evaluation_id)),
@@ -34,7 +34,7 @@ pub async fn force_periodic(
             let first = state.evaluations_by_job(namespace, &id).min_by_key(|evaluation| evaluation.create_index);
             Ok((index, first.map_or(EvaluationId::NONE, |evaluation| evaluation.id)))
         }
-        _ => Err(EndpointError::refused("the launch was applied, but the response names no child job")),
+        _ => Err(EndpointError::server_error("the launch was applied, but the response names no child job")),
     }
 }
 

@@ -31,7 +31,7 @@ pub async fn plan(
     let submitted = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
     let mut admitted = admit::admit(server, &state, submitted, &namespace)
-        .map_err(|rejection| EndpointError::refused(rejection.to_string()))?;
+        .map_err(|rejection| EndpointError::server_error(rejection.to_string()))?;
     let existing = state.job(&admitted.job.namespace, &admitted.job.id).cloned();
     let job_modify_index = existing.as_ref().map_or(0, |job| job.job_modify_index);
     if let Some(existing) = &existing {
@@ -44,11 +44,11 @@ pub async fn plan(
     let next_periodic_launch =
         schedule.map(|periodic| next_launch(periodic, server.now())).transpose()?.unwrap_or_default();
     let runtime = server.runtime();
-    let context = Context { now: runtime.clock.now(), seed: runtime.seeds.seed() };
+    let context = Context { now: runtime.clock.now(), seed: runtime.random.next_u64() };
     let evaluation = Evaluation {
         annotate_plan: true,
         status: EvaluationStatus::Pending,
-        ..evaluation::for_job(&admitted.job, Trigger::JobRegister, evaluation::new_id(&runtime.seeds))
+        ..evaluation::for_job(&admitted.job, Trigger::JobRegister, evaluation::new_id(&runtime.random))
     };
     let register = JobRegister {
         job: Arc::new(admitted.job),
@@ -72,7 +72,7 @@ pub async fn plan(
             (outcome, diff, registered.map(|job| nomadd_scheduler::dependencies(&trial_state, job)).unwrap_or_default())
         })
         .await
-        .map_err(|error| EndpointError::refused(error.to_string()))?;
+        .map_err(|error| EndpointError::server_error(error.to_string()))?;
     let failed = &outcome.evaluation.failed_tg_allocs;
     Ok((
         index,
@@ -91,7 +91,7 @@ pub async fn plan(
 
 /// The next launch time, or the zero time if the schedule has no future launch.
 fn next_launch(periodic: &PeriodicConfig, now: Time) -> EndpointResult<Time> {
-    let next = nomadd_cron::next_time(periodic, now).map_err(|error| EndpointError::refused(error.to_string()))?;
+    let next = nomadd_cron::next_time(periodic, now).map_err(|error| EndpointError::server_error(error.to_string()))?;
     Ok(next.unwrap_or_default())
 }
 

@@ -25,12 +25,12 @@ pub async fn revert(
     check_registration_allowed(server, caller, &state)?;
     let current = find_job(&state, &namespace, &job_id)?;
     if job_version == current.version {
-        return Err(EndpointError::refused("can't revert to current version"));
+        return Err(EndpointError::server_error("can't revert to current version"));
     }
     if let Some(expected) = enforce_prior_version
         && expected != current.version
     {
-        return Err(EndpointError::refused(format!(
+        return Err(EndpointError::server_error(format!(
             "Current job has version {}; enforcing version {expected}",
             current.version
         )));
@@ -38,14 +38,14 @@ pub async fn revert(
     // Search only the version history. Allocations keep other versions readable, including those of a purged job with
     // the same ID.
     let earlier = state.job_versions(&namespace, &job_id).find(|job| job.version == job_version).ok_or_else(|| {
-        EndpointError::refused(format!(
+        EndpointError::server_error(format!(
             "job {job_id:?} in namespace {:?} at version {job_version} not found",
             namespace.as_str()
         ))
     })?;
     // Admit it again, because the namespace's rules may have changed since.
     let admitted = admit::admit(server, &state, spec::Job::from(&**earlier), &namespace)
-        .map_err(|error| EndpointError::refused(error.to_string()))?;
+        .map_err(|error| EndpointError::server_error(error.to_string()))?;
     let mut job = Job { stop: false, ..admitted.job };
     assign_policy_ids(server, &mut job);
     let evaluation = new_evaluation(server, &job, Trigger::JobRegister, 0);

@@ -59,7 +59,7 @@ pub async fn scale(
     }
     // The new count of a periodic or parameterized job applies to its next children.
     let evaluation = (count.is_some() && !nomadd_state::is_parent(job))
-        .then(|| evaluation::for_job(job, Trigger::Scaling, evaluation::new_id(&server.runtime().seeds)));
+        .then(|| evaluation::for_job(job, Trigger::Scaling, evaluation::new_id(&server.runtime().random)));
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let now = server.now().unix_nanos();
     let event = ScalingEvent { count, error, message, meta, previous_count, time: now, ..Default::default() };

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nomadd_model::{Bytes, KeyId, SecretMap};
-use nomadd_state::{RootKey, Sealed, State, Table, WatchKey};
+use nomadd_state::{Ciphertext, RootKey, State, Table, WatchKey};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -17,14 +17,14 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The object that a ciphertext belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Owner<'a> {
+pub(crate) enum EncryptionContext<'a> {
     Variable { namespace: &'a str, path: &'a str },
     CsiVolume { namespace: &'a str, id: &'a str },
     Kv { key: &'a str },
     SigningKey,
 }
 
-impl Owner<'_> {
+impl EncryptionContext<'_> {
     /// Part of the stored format. A namespace contains no NUL, so two owners never give the same bytes.
     fn associated_data(self) -> Aad<String> {
         Aad::from(match self {
@@ -36,7 +36,7 @@ impl Owner<'_> {
     }
 }
 
-impl std::fmt::Display for Owner<'_> {
+impl std::fmt::Display for EncryptionContext<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Variable { namespace, path } => write!(f, "variable {path:?} in namespace {namespace:?}"),
@@ -48,14 +48,22 @@ impl std::fmt::Display for Owner<'_> {
 }
 
 /// [`encrypt_bytes`] for the MessagePack of a map.
-pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap) -> EndpointResult<Sealed> {
-    let bytes = rmp_serde::to_vec(items).map_err(|_| EndpointError::refused(format!("cannot encode {owner}")))?;
+pub(crate) async fn encrypt(
+    server: &Server,
+    owner: EncryptionContext<'_>,
+    items: &SecretMap,
+) -> EndpointResult<Ciphertext> {
+    let bytes = rmp_serde::to_vec(items).map_err(|_| EndpointError::server_error(format!("cannot encode {owner}")))?;
     encrypt_bytes(server, owner, bytes).await
 }
 
 /// Encrypts with the active key. It first waits until a quorum has that key, because otherwise the loss of one server
 /// could make an acknowledged write unreadable.
-pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<u8>) -> EndpointResult<Sealed> {
+pub(crate) async fn encrypt_bytes(
+    server: &Server,
+    owner: EncryptionContext<'_>,
+    bytes: Vec<u8>,
+) -> EndpointResult<Ciphertext> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let usable_key = || {
         let state = server.state();
@@ -73,51 +81,54 @@ pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<
     let (key_id, key) = tokio::time::timeout(REPLICATION_TIMEOUT, wait).await.map_err(|_| {
         EndpointError::new(503, "the active root key has not reached a quorum of the servers yet: try again")
     })?;
-    let data = seal(&key, owner, bytes).ok_or_else(|| EndpointError::refused(format!("cannot encrypt {owner}")))?;
-    Ok(Sealed { key_id, data: Bytes(data) })
+    let data =
+        seal(&key, owner, bytes).ok_or_else(|| EndpointError::server_error(format!("cannot encrypt {owner}")))?;
+    Ok(Ciphertext { key_id, data: Bytes(data) })
 }
 
 /// Decrypts a map; `None` yields an empty one.
 pub(crate) fn decrypt(
     server: &Server,
     state: &State,
-    owner: Owner<'_>,
-    sealed: Option<&Sealed>,
+    owner: EncryptionContext<'_>,
+    sealed: Option<&Ciphertext>,
 ) -> EndpointResult<SecretMap> {
     let Some(sealed) = sealed else { return Ok(SecretMap::default()) };
     rmp_serde::from_slice(&decrypt_bytes(server, state, owner, sealed)?)
-        .map_err(|_| EndpointError::refused(format!("cannot decode {owner}")))
+        .map_err(|_| EndpointError::server_error(format!("cannot decode {owner}")))
 }
 
 /// Decrypts with the root key that the ciphertext names.
 pub(crate) fn decrypt_bytes(
     server: &Server,
     state: &State,
-    owner: Owner<'_>,
-    sealed: &Sealed,
+    owner: EncryptionContext<'_>,
+    sealed: &Ciphertext,
 ) -> EndpointResult<Vec<u8>> {
-    let Sealed { key_id, data } = sealed;
+    let Ciphertext { key_id, data } = sealed;
     let key = state.root_key(*key_id).and_then(|key| unwrap_key(server.keystore(), key).ok()).ok_or_else(|| {
         EndpointError::new(503, format!(
             "cannot decrypt {owner}: this server lacks root key {key_id}; if no other server has it, import it with `nomadctl operator root keyring import`"
         ))
     })?;
-    unseal(&key, owner, &data.0)
-        .ok_or_else(|| EndpointError::refused(format!("cannot decrypt {owner}: it does not match root key {key_id}")))
+    unseal(&key, owner, &data.0).ok_or_else(|| {
+        EndpointError::server_error(format!("cannot decrypt {owner}: it does not match root key {key_id}"))
+    })
 }
 
 /// Every ciphertext of the state, with its owner and the owner's modify index.
-pub(super) fn ciphertexts(state: &State) -> impl Iterator<Item = (Owner<'_>, u64, &Sealed)> {
+pub(super) fn ciphertexts(state: &State) -> impl Iterator<Item = (EncryptionContext<'_>, u64, &Ciphertext)> {
     let variables = state.variables().filter_map(|stored| {
-        let owner = Owner::Variable { namespace: &stored.meta.namespace, path: &stored.meta.path };
+        let owner = EncryptionContext::Variable { namespace: &stored.meta.namespace, path: &stored.meta.path };
         Some((owner, stored.meta.modify_index, stored.items.as_ref()?))
     });
     let volumes = state.csi_volumes().filter_map(|stored| {
-        let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
+        let owner = EncryptionContext::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
         Some((owner, stored.volume.modify_index, stored.secrets.as_ref()?))
     });
-    let entries =
-        state.kv_by_prefix("").map(|stored| (Owner::Kv { key: &stored.key }, stored.modify_index, &stored.value));
+    let entries = state
+        .kv_by_prefix("")
+        .map(|stored| (EncryptionContext::Kv { key: &stored.key }, stored.modify_index, &stored.value));
     variables.chain(volumes).chain(entries)
 }
 
@@ -140,7 +151,7 @@ fn aead(key: &PrivateKey) -> Option<LessSafeKey> {
 }
 
 /// The stored form is the nonce, then the encrypted bytes, then the tag.
-pub(super) fn seal(key: &PrivateKey, owner: Owner<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+pub(super) fn seal(key: &PrivateKey, owner: EncryptionContext<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
     let mut nonce = [0; NONCE_LEN];
     SystemRandom::new().fill(&mut nonce).ok()?;
     aead(key)?
@@ -149,7 +160,7 @@ pub(super) fn seal(key: &PrivateKey, owner: Owner<'_>, mut bytes: Vec<u8>) -> Op
     Some([&nonce[..], &bytes].concat())
 }
 
-pub(super) fn unseal(key: &PrivateKey, owner: Owner<'_>, data: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn unseal(key: &PrivateKey, owner: EncryptionContext<'_>, data: &[u8]) -> Option<Vec<u8>> {
     let (nonce, ciphertext) = data.split_at_checked(NONCE_LEN)?;
     let (nonce, mut bytes) = (Nonce::try_assume_unique_for_key(nonce).ok()?, ciphertext.to_vec());
     Some(aead(key)?.open_in_place(nonce, owner.associated_data(), &mut bytes).ok()?.to_vec())
@@ -164,16 +175,16 @@ mod tests {
     fn ciphertext_decrypts_only_for_its_owner_and_key() {
         let key = |byte| PrivateKey { parts: PrivateParts { encryption: Bytes(vec![byte; 32]), ..Default::default() } };
         let items = b"hunter2".to_vec();
-        let owner = Owner::Variable { namespace: "a", path: "b" };
+        let owner = EncryptionContext::Variable { namespace: "a", path: "b" };
         let data = seal(&key(1), owner, items.clone()).unwrap();
         assert_eq!(unseal(&key(1), owner, &data), Some(items));
         assert_eq!(unseal(&key(2), owner, &data), None);
         for other in [
-            Owner::Variable { namespace: "a", path: "c" },
-            Owner::Variable { namespace: "ab", path: "" },
-            Owner::CsiVolume { namespace: "a", id: "b" },
-            Owner::Kv { key: "a\0b" },
-            Owner::SigningKey,
+            EncryptionContext::Variable { namespace: "a", path: "c" },
+            EncryptionContext::Variable { namespace: "ab", path: "" },
+            EncryptionContext::CsiVolume { namespace: "a", id: "b" },
+            EncryptionContext::Kv { key: "a\0b" },
+            EncryptionContext::SigningKey,
         ] {
             assert_eq!(unseal(&key(1), other, &data), None, "{other}");
         }

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nomadd_fs::{Durability, write_atomic};
-use nomadd_model::{KeyId, Text};
+use nomadd_model::{KeyId, SharedStr};
 use nomadd_state::WrappedRootKey;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -58,7 +58,7 @@ pub enum KeystoreError {
 
 /// The key of this server. Its `Debug` output is redacted.
 pub struct Keystore {
-    server_id: Text,
+    server_id: SharedStr,
     key: LessSafeKey,
     random: SystemRandom,
 }
@@ -71,7 +71,7 @@ impl std::fmt::Debug for Keystore {
 
 impl Keystore {
     /// Opens the keystore in a directory, and creates both if they are missing.
-    pub fn open(directory: &Path, server_id: Text) -> Result<Self, KeystoreError> {
+    pub fn open(directory: &Path, server_id: SharedStr) -> Result<Self, KeystoreError> {
         let path = directory.join(FILE_NAME);
         let io_error = |operation| {
             let path = path.clone();
@@ -108,7 +108,7 @@ impl Keystore {
     }
 
     /// The ID of the server that owns the keystore.
-    pub fn server_id(&self) -> &Text {
+    pub fn server_id(&self) -> &SharedStr {
         &self.server_id
     }
 

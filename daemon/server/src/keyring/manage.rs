@@ -77,7 +77,7 @@ pub fn export(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ExportedR
                 public_key: key.public_key.clone(),
             }),
             Err(reason) if in_use.contains_key(&id) => {
-                return Err(EndpointError::refused(format!(
+                return Err(EndpointError::server_error(format!(
                     "the export would be incomplete, because this server cannot open root key {id}: {reason}"
                 )));
             }

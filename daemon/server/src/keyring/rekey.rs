@@ -8,7 +8,7 @@ use nomadd_model::KeyId;
 use nomadd_state::{Command, Reseal, ResealEntry, RootKey, State, Table, WatchKey};
 
 use super::cipher::ciphertexts;
-use super::{INACTIVE, Owner, REKEYING, decrypt_bytes, encrypt_bytes, manage, unwrap_key};
+use super::{EncryptionContext, INACTIVE, REKEYING, decrypt_bytes, encrypt_bytes, manage, unwrap_key};
 use crate::error::EndpointResult;
 use crate::server::Server;
 
@@ -44,11 +44,11 @@ async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> EndpointResult<()> {
     for (owner, modify_index, sealed) in stale {
         let sealed = encrypt_bytes(server, owner, decrypt_bytes(server, &state, owner, sealed)?).await?;
         let (list, namespace, id) = match owner {
-            Owner::Variable { namespace, path } => (&mut command.variables, namespace, path),
-            Owner::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
-            Owner::Kv { key } => (&mut command.kv, "", key),
+            EncryptionContext::Variable { namespace, path } => (&mut command.variables, namespace, path),
+            EncryptionContext::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
+            EncryptionContext::Kv { key } => (&mut command.kv, "", key),
             // A signing key stays encrypted with its own root key.
-            Owner::SigningKey => continue,
+            EncryptionContext::SigningKey => continue,
         };
         bytes += 1024 + sealed.data.0.len();
         list.push(ResealEntry { namespace: namespace.into(), id: id.into(), modify_index, sealed });

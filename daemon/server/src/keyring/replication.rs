@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn replication_error(reason: &str) -> EndpointError {
-    EndpointError::refused(format!("cannot replicate root keys: {reason}"))
+    EndpointError::server_error(format!("cannot replicate root keys: {reason}"))
 }
 
 /// One side of an ephemeral key agreement.
@@ -138,7 +138,7 @@ pub(crate) async fn run(server: Server) {
         }
         if is_missing() {
             let _changed =
-                tokio::time::timeout(POLL_INTERVAL + server.runtime().seeds.jitter(POLL_INTERVAL), watcher.changed())
+                tokio::time::timeout(POLL_INTERVAL + server.runtime().random.jitter(POLL_INTERVAL), watcher.changed())
                     .await;
         }
     }

@@ -17,7 +17,7 @@ use nomadd_state::{CommandSet, RootKey, State, Table, WatchKey};
 use tokio::sync::Notify;
 
 use super::cipher::{seal, unseal};
-use super::{Owner, active_key, manage, unwrap_key};
+use super::{EncryptionContext, active_key, manage, unwrap_key};
 use crate::error::{EndpointError, EndpointResult};
 use crate::peers::with_timeout;
 use crate::server::Server;
@@ -54,7 +54,11 @@ pub(crate) fn key_id(key: &RootKey) -> String {
 pub(crate) async fn newest_key(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
     wait_for(server, |state| {
         let decrypt = |key: &Arc<RootKey>| {
-            let private = unseal(&unwrap_key(server.keystore(), key).ok()?, Owner::SigningKey, &key.rsa_private_key.0)?;
+            let private = unseal(
+                &unwrap_key(server.keystore(), key).ok()?,
+                EncryptionContext::SigningKey,
+                &key.rsa_private_key.0,
+            )?;
             Some((key.meta.create_index, key_id(key), private))
         };
         root_keys(state).filter_map(decrypt).max().map(|(_, id, private)| (id, private))
@@ -129,14 +133,15 @@ fn is_needed(server: &Server, state: &State) -> bool {
 }
 
 async fn generate(server: &Server) -> EndpointResult<()> {
-    let to_error = |error: &dyn std::fmt::Display| EndpointError::refused(error.to_string());
+    let to_error = |error: &dyn std::fmt::Display| EndpointError::server_error(error.to_string());
     let pair = server.runtime().pool.run(signing::generate).await.map_err(|error| to_error(&error))?;
     let pair = pair.map_err(|error| to_error(&error))?;
     let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
     let Some(key) = active_key(&state).filter(|key| key.rsa_public_key.0.is_empty()) else { return Ok(()) };
     let root = unwrap_key(server.keystore(), key).map_err(|reason| to_error(&reason))?;
-    let sealed = seal(&root, Owner::SigningKey, pair.private).ok_or_else(|| to_error(&"it cannot be encrypted"))?;
+    let sealed =
+        seal(&root, EncryptionContext::SigningKey, pair.private).ok_or_else(|| to_error(&"it cannot be encrypted"))?;
     let key = RootKey { rsa_public_key: Bytes(pair.public), rsa_private_key: Bytes(sealed), ..key.clone() };
     manage::upsert(server, vec![key]).await.map(drop)
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
     AllocationId, ClientStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DesiredTransition,
-    Duration, Evaluation, JobType, Text, Time, Trigger,
+    Duration, Evaluation, JobType, SharedStr, Time, Trigger,
 };
 use nomadd_scheduler::reconcile::classify::{has_successor, is_healthy, is_terminal, needs_reconnect};
 use nomadd_scheduler::reconcile::deployment::is_canarying;
@@ -66,12 +66,12 @@ fn decide(
     // System jobs are never rescheduled, so their first unhealthy allocation decides.
     let is_system = job.is_some_and(|job| job.kind == JobType::System);
     let (mut newest_index, mut has_newly_healthy, mut to_replace) = (seen_index, false, Vec::new());
-    let mut live_counts: BTreeMap<&Text, i64> = BTreeMap::new();
+    let mut live_counts: BTreeMap<&SharedStr, i64> = BTreeMap::new();
     // Groups with an allocation that is not healthy. The group's counters cannot show this, because they still include
     // replaced allocations.
-    let mut pending_groups: BTreeSet<&Text> = BTreeSet::new();
+    let mut pending_groups: BTreeSet<&SharedStr> = BTreeSet::new();
     // Groups with an allocation that a connected client reports unhealthy, which no disconnect can explain.
-    let mut unhealthy_groups: BTreeSet<&Text> = BTreeSet::new();
+    let mut unhealthy_groups: BTreeSet<&SharedStr> = BTreeSet::new();
     for allocation in state.allocations_by_deployment(deployment.id) {
         let is_live = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
             && !allocation.desired_status.is_terminal();
@@ -110,7 +110,7 @@ fn decide(
     let has_dependencies = job.is_some_and(|job| nomadd_state::has_dependencies(job));
     let waiting_evaluations =
         has_dependencies.then(|| state.waiting_evaluations(&deployment.namespace, &deployment.job_id));
-    let dependency_blocked: BTreeSet<&Text> =
+    let dependency_blocked: BTreeSet<&SharedStr> =
         waiting_evaluations.into_iter().flatten().flat_map(|evaluation| &evaluation.waiting_groups).collect();
     for (name, group) in &deployment.task_groups {
         let canarying = is_canarying(Some(deployment), name);
@@ -163,7 +163,7 @@ fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
 
 /// The last time that an allocation of a group disconnected, reconnected or was lost; `now` while one is within its
 /// `lost_after`. The scheduler replaces no others during that time, so it does not count against the progress deadline.
-fn last_connectivity_change(state: &State, deployment: &Deployment, group: &Text, now: Time) -> Time {
+fn last_connectivity_change(state: &State, deployment: &Deployment, group: &SharedStr, now: Time) -> Time {
     let allocations = state.allocations_by_job(&deployment.namespace, &deployment.job_id);
     let changes = allocations.filter(|allocation| allocation.task_group == *group).filter_map(|allocation| {
         let changed_at = allocation.alloc_states.last()?.time;
@@ -361,7 +361,7 @@ async fn commit_decision(
 /// An evaluation of the job of a deployment.
 pub(crate) fn new_evaluation(server: &Server, state: &State, deployment: &Deployment) -> Option<Evaluation> {
     let job = state.job(&deployment.namespace, &deployment.job_id)?;
-    let eval = evaluation::for_job(job, Trigger::DeploymentWatcher, evaluation::new_id(&server.runtime().seeds));
+    let eval = evaluation::for_job(job, Trigger::DeploymentWatcher, evaluation::new_id(&server.runtime().random));
     let priority = if deployment.eval_priority > 0 { deployment.eval_priority } else { eval.priority };
     Some(Evaluation { deployment_id: deployment.id, priority, ..eval })
 }

@@ -12,7 +12,7 @@ use nomadd_model::{
 };
 use nomadd_scheduler::reconcile::classify::{has_successor, is_terminal, needs_reconnect};
 use nomadd_state::{
-    AllocationDesiredTransitions, AllocationTransition, ClaimPhase, Command, Event, JobKey, NodeDrainSet, State,
+    AllocationDesiredTransitions, AllocationTransition, ClaimPhase, Command, Event, NamespacedKey, NodeDrainSet, State,
     Subject,
 };
 use tokio::sync::broadcast;
@@ -83,7 +83,7 @@ pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> D
             decision.next_deadline = Some(decision.next_deadline.map_or(due, |next| next.min(due)));
         }
         let live_allocations = state.allocations_by_node(node.id).filter(|allocation| !is_terminal(allocation));
-        jobs.extend(live_allocations.map(|allocation| JobKey::new(&allocation.namespace, &allocation.job_id)));
+        jobs.extend(live_allocations.map(|allocation| NamespacedKey::new(&allocation.namespace, &allocation.job_id)));
     }
     for job in jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id)) {
         // Batch jobs may run until the deadline, and system jobs stop last.
@@ -363,12 +363,12 @@ fn migration_command(server: &Server, state: &State, ids: &[AllocationId]) -> Al
         let force_stop = allocations::force_stop_flag(state).filter(|_| is_forced);
         DesiredTransition { migrate: Some(true), force_stop, ..DesiredTransition::default() }
     };
-    let mut evaluations: BTreeMap<JobKey, Evaluation> = BTreeMap::new();
+    let mut evaluations: BTreeMap<NamespacedKey, Evaluation> = BTreeMap::new();
     for allocation in ids.iter().filter_map(|&id| state.allocation(id)) {
-        let key = JobKey::new(&allocation.namespace, &allocation.job_id);
+        let key = NamespacedKey::new(&allocation.namespace, &allocation.job_id);
         if let Some(job) = state.job(&key.namespace, &key.id) {
             let new_evaluation =
-                || evaluation::for_job(job, Trigger::NodeDrain, evaluation::new_id(&server.runtime().seeds));
+                || evaluation::for_job(job, Trigger::NodeDrain, evaluation::new_id(&server.runtime().random));
             evaluations.entry(key).or_insert_with(new_evaluation);
         }
     }

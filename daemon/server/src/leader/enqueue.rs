@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nomadd_model::{Eligibility, EvaluationStatus, Node, NodeId, NodeStatus, Text};
+use nomadd_model::{Eligibility, EvaluationStatus, Node, NodeId, NodeStatus, SharedStr};
 use nomadd_state::{Event, EventKind, Payload, State, Subject, Table};
 use tokio::sync::broadcast;
 
@@ -59,7 +59,7 @@ pub(super) fn restore(server: &Server) {
 /// The nodes that can take allocations, each with the index of the change that made it so. Only the leader at that
 /// moment sees such a change: the previous leader may have failed before unblocking evaluations, and nodes also join
 /// while a new leader starts.
-fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
+fn schedulable_nodes(state: &State) -> Vec<(NodeId, SharedStr, u64)> {
     if !state.evaluations().any(|evaluation| evaluation.status == EvaluationStatus::Blocked) {
         return Vec::new();
     }

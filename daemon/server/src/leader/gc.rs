@@ -103,7 +103,7 @@ async fn collect_selected(
     for (_, find, recheck) in steps.into_iter().filter(|(is_selected, ..)| *is_selected) {
         let state = server.state();
         let commands = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
-        for command in commands.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
+        for command in commands.map_err(|error| crate::error::EndpointError::server_error(error.to_string()))? {
             let state_before = server.state();
             let command = recheck(&state_before, command);
             let nodes: Vec<_> = match &command {

@@ -52,7 +52,7 @@ pub(super) async fn watch(server: Server) {
 /// node down and evaluating the allocations that were placed there meanwhile.
 pub(super) async fn evaluate_down_nodes(server: Server) {
     loop {
-        let evaluations = evaluation::for_down_nodes(&server.state(), &server.runtime().seeds);
+        let evaluations = evaluation::for_down_nodes(&server.state(), &server.runtime().random);
         if evaluations.is_empty() {
             return;
         }

@@ -128,7 +128,7 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     if state.cluster_id().is_none() {
         // Writes wait for the cluster id, so the first one already finds the newest command set.
         feature_gate::try_upgrade_command_set(server).await;
-        let id = nomadd_model::ObjectId::from_random(server.runtime().seeds.id()).to_string().into();
+        let id = nomadd_model::ObjectId::from_random(server.runtime().random.id()).to_string().into();
         server.raft().propose(Command::ClusterId(ClusterIdSet { id, create_time: now.0 })).await?;
     }
     if state.scheduler_configuration().create_index == 0 {

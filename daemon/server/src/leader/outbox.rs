@@ -73,10 +73,10 @@ fn status_updates(server: &Server, outbox: &[OutboxEntry]) -> Vec<Evaluation> {
                 if state.job(&failed.namespace, &failed.job_id).is_some()
                     || allocations.any(|allocation| !allocation.client_status.is_terminal())
                 {
-                    let jitter = runtime.seeds.jitter(Duration::from_secs(5 * 60));
+                    let jitter = runtime.random.jitter(Duration::from_secs(5 * 60));
                     let wait = nomadd_model::Duration(60_000_000_000 + i64::try_from(jitter.as_nanos()).unwrap_or(0));
                     let next =
-                        evaluation::follow_up(failed, evaluation::new_id(&runtime.seeds), wait, runtime.clock.now());
+                        evaluation::follow_up(failed, evaluation::new_id(&runtime.random), wait, runtime.clock.now());
                     failed_evaluation.next_eval = next.id;
                     updates.push(next);
                 }

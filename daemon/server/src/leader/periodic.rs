@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nomadd_model::Time;
 use nomadd_raft::AppliedEntry;
-use nomadd_state::{ChildOutcome, Command, JobKey, PeriodicLaunch, Response, State, Subject};
+use nomadd_state::{ChildOutcome, Command, NamespacedKey, PeriodicLaunch, Response, State, Subject};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::error::EndpointResult;
@@ -60,14 +60,14 @@ pub(super) async fn run(server: Server) {
     }
 }
 
-async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) -> EndpointResult<()> {
-    let command = |(key, time): &(JobKey, Time)| {
+async fn launch(server: &Server, timers: &mut Timers, due: Vec<(NamespacedKey, Time)>) -> EndpointResult<()> {
+    let command = |(key, time): &(NamespacedKey, Time)| {
         Command::PeriodicLaunch(PeriodicLaunch {
             namespace: key.namespace.clone(),
             parent: key.id.clone(),
             time: *time,
             forced: false,
-            evaluation_id: evaluation::new_id(&server.runtime().seeds),
+            evaluation_id: evaluation::new_id(&server.runtime().random),
         })
     };
     let committed = server.commit(Command::Batch(due.iter().map(command).collect())).await?;
@@ -98,14 +98,14 @@ fn apply_entry(timers: &mut Timers, state: &State, applied: &AppliedEntry) {
         match &event.subject {
             Subject::Job(key) => refresh_timer(timers, state, key, Time::default()),
             Subject::DeletedJob(job) if job.periodic.is_some() => {
-                refresh_timer(timers, state, &JobKey::new(&job.namespace, &job.id), Time::default());
+                refresh_timer(timers, state, &NamespacedKey::new(&job.namespace, &job.id), Time::default());
             }
             _ => {}
         }
     }
 }
 
-fn refresh_timer(timers: &mut Timers, state: &State, key: &JobKey, attempted: Time) {
+fn refresh_timer(timers: &mut Timers, state: &State, key: &NamespacedKey, attempted: Time) {
     match state.last_launch(&key.namespace, &key.id).zip(state.job(&key.namespace, &key.id)) {
         Some((last_launch, job)) => timers.set(job, last_launch.max(attempted)),
         None => timers.remove(key),

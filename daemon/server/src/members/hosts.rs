@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nomadd_gossip::hosts::{
-    ADDRESS_ATTRIBUTE, ADDRESS_TAG, Credentials, PoolCredentials, Push, ServerRecord, WitnessReport, role_name,
+    ADDRESS_ATTRIBUTE, ADDRESS_TAG, Credentials, PoolCredentials, ServerPush, ServerRecord, WitnessReport, role_name,
     status_name,
 };
 use nomadd_gossip::{Keyring, Member, Status};
@@ -55,7 +55,7 @@ pub fn seeds(server: &Server) -> Vec<SocketAddr> {
     let mut seeds: Vec<SocketAddr> =
         servers.filter_map(|member| pool_address(&member)).take(MAX_SEEDS_PER_ROLE).collect();
     let state = server.state();
-    let start = server.runtime().seeds.seed() as usize % state.nodes().count().max(1);
+    let start = server.runtime().random.next_u64() as usize % state.nodes().count().max(1);
     let nodes = state.nodes().skip(start).chain(state.nodes().take(start));
     let addresses = nodes.filter(|node| !is_lost(node)).filter_map(|node| node_address(node));
     let nodes: Vec<SocketAddr> =
@@ -136,7 +136,7 @@ pub(crate) fn subscribe(server: &Server, request: &[u8], updates: mpsc::Sender<V
         loop {
             let credentials = changes.borrow_and_update().clone();
             if let Some(Ok(push)) =
-                credentials.map(|credentials| encode(&Push::Pool { credentials, seeds: seeds(&server) }))
+                credentials.map(|credentials| encode(&ServerPush::Pool { credentials, seeds: seeds(&server) }))
             {
                 // A failure means that the stream has closed, which is handled below.
                 drop(updates.send(push).await);
@@ -144,7 +144,7 @@ pub(crate) fn subscribe(server: &Server, request: &[u8], updates: mpsc::Sender<V
             tokio::select! {
                 () = updates.closed() => break,
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(RESEED_INTERVAL + server.runtime().seeds.jitter(RESEED_INTERVAL)) => {}
+                () = tokio::time::sleep(RESEED_INTERVAL + server.runtime().random.jitter(RESEED_INTERVAL)) => {}
             }
             // A purged node must not learn the next keys.
             if server.state().node(node).is_none() {

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, ProbeResult, Push, WitnessRequest};
+use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessRequest};
 use nomadd_model::NodeId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, Reachability, encode};
@@ -107,7 +107,9 @@ impl Witnesses {
         };
         let send = |(witness, stream): (&NodeId, &mpsc::Sender<Vec<u8>>)| {
             *last_probe_id += 1;
-            stream.try_send(encode(&Push::Probe { id: *last_probe_id, probe: request.probe.clone() }).ok()?).ok()?;
+            stream
+                .try_send(encode(&ServerPush::Probe { id: *last_probe_id, probe: request.probe.clone() }).ok()?)
+                .ok()?;
             let (sender, receiver) = oneshot::channel();
             pending.insert(*last_probe_id, (*witness, sender));
             Some((*witness, receiver))
@@ -176,7 +178,7 @@ pub(crate) async fn confirm_unreachable(server: &Server, target: NodeId) -> bool
 pub(super) async fn query_local_witnesses(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
     let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP_TIMEOUT;
     let mut observations = Vec::new();
-    for (witness, report) in server.witnesses().send_probes(request, server.runtime().seeds.seed() as usize) {
+    for (witness, report) in server.witnesses().send_probes(request, server.runtime().random.next_u64() as usize) {
         if let Ok(Ok(Some(result))) = timeout_at(deadline, report).await {
             observations.push(Observation { witness, result });
         }
@@ -247,7 +249,7 @@ mod tests {
         let probe = probe_spec(([10, 0, 0, 1], 4649).into(), &PROBE_OFFSETS, PROBE_TIMEOUT);
         let mut reports = witnesses.send_probes(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
         assert!(target_stream.try_recv().is_err());
-        let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&witness_stream.try_recv().unwrap()) else {
+        let Ok(ServerPush::Probe { id, .. }) = nomadd_rpc::decode(&witness_stream.try_recv().unwrap()) else {
             panic!("no probe request")
         };
         let [(WITNESS, report)] = &mut reports[..] else { panic!("other witnesses were queried") };

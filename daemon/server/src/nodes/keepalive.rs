@@ -157,7 +157,7 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
             return;
         }
         witnesses::find_observers(server, node).await;
-        tokio::time::sleep(backoff + server.runtime().seeds.jitter(backoff / 4)).await;
+        tokio::time::sleep(backoff + server.runtime().random.jitter(backoff / 4)).await;
         backoff = (backoff * 3).min(MAX_PROBE_BACKOFF);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use nomadd_model::{NodeId, NodeStatus, Text};
+use nomadd_model::{NodeId, NodeStatus, SharedStr};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, NodeConnectionRequest, NodeConnectionResponse, Reachability, RpcError};
 use nomadd_runtime::TaskKind;
@@ -35,7 +35,8 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     if server.streams().is_live(id) {
         return ProbeResult::Connected;
     }
-    let address: Text = server.state().node(id).map_or_else(Text::default, |node| node.http_addr.as_str().into());
+    let address: SharedStr =
+        server.state().node(id).map_or_else(SharedStr::default, |node| node.http_addr.as_str().into());
     let peers: Vec<_> = server.peer_servers().into_iter().take(MAX_PEERS).collect();
     let (sender, mut results) = mpsc::channel(MAX_PEERS + 1);
     for peer in peers {

@@ -9,7 +9,7 @@ pub(crate) mod jobs;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, AllocationId, Bytes, ClientStatus, Job, NodeId, Text};
+use nomadd_model::{Allocation, AllocationId, Bytes, ClientStatus, Job, NodeId, SharedStr};
 use nomadd_rpc::{AssignedAllocation, CodecError, KnownAllocation, NodeAllocations, encode};
 use nomadd_state::State;
 use tokio::sync::mpsc;
@@ -46,7 +46,7 @@ struct Subscriber<'s> {
     server: &'s Server,
     node_id: NodeId,
     /// The address of the agent's HTTP API.
-    address: Text,
+    address: SharedStr,
     deduplicate_jobs: bool,
     sent: BTreeMap<AllocationId, SentVersion>,
     /// Whether the last message was truncated.
@@ -59,7 +59,7 @@ struct Subscriber<'s> {
 pub(super) async fn push(
     server: Server,
     node_id: NodeId,
-    address: Text,
+    address: SharedStr,
     deduplicate_jobs: bool,
     known: Vec<KnownAllocation>,
     updates: mpsc::Sender<Vec<u8>>,

@@ -12,7 +12,9 @@ use nomadd_raft::Raft;
 use nomadd_rpc::AllocationUpdate;
 use nomadd_runtime::Runtime;
 use nomadd_scheduler::reconcile::classify::{needs_reconnect, was_killed_by_client};
-use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CommandSet, JobKey, Response, State};
+use nomadd_state::{
+    AllocationClientUpdate, AllocationClientUpdates, Command, CommandSet, NamespacedKey, Response, State,
+};
 
 use crate::batch::BatchWriter;
 use crate::evaluation;
@@ -82,7 +84,7 @@ impl BatchWriter for ClientUpdateWriter {
                 };
                 update.client_status = status_to_store(&state, stored, update.client_status);
                 if let Some(trigger) = evaluation_trigger(&state, stored, &update) {
-                    triggers.entry(JobKey::new(&stored.namespace, &stored.job_id)).or_insert(trigger);
+                    triggers.entry(NamespacedKey::new(&stored.namespace, &stored.job_id)).or_insert(trigger);
                 }
                 let mut update = to_client_update(stored, update, sequence);
                 if is_downgraded {
@@ -97,7 +99,7 @@ impl BatchWriter for ClientUpdateWriter {
         let evaluations = triggers
             .into_iter()
             .map(|(key, trigger)| {
-                evaluation::for_job_key(&state, &key, trigger, evaluation::new_id(&self.runtime.seeds))
+                evaluation::for_job_key(&state, &key, trigger, evaluation::new_id(&self.runtime.random))
             })
             .collect();
         (Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations }), (count, is_downgraded))

@@ -51,13 +51,13 @@ pub fn fuzzy_with_config(
     visible: VisibilityFilter<'_>,
 ) -> EndpointResult<FuzzySearchResponse> {
     if !config.fuzzy_enabled {
-        return Err(EndpointError::refused("fuzzy search is not enabled"));
+        return Err(EndpointError::server_error("fuzzy search is not enabled"));
     }
     let (min_length, limit) = (config.min_term_length, config.limit_query.min(config.limit_results));
     let length = request.text.chars().count();
     if length < min_length {
         let text = format!("fuzzy search query must be at least {min_length} characters, got {length}");
-        return Err(EndpointError::refused(text));
+        return Err(EndpointError::server_error(text));
     }
     let job_context = JOB_CONTEXTS.into_iter().find(|known| *known == request.context);
     let contexts = if job_context.is_some() { vec!["jobs"] } else { parse_contexts(&request.context)? };

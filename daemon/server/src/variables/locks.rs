@@ -76,7 +76,7 @@ pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) 
     validate::check_location(&server.state(), &request)?;
     validate::check_items(&request.items)?;
     let (ttl, delay) = validate::lock_times(&request.lock.clone().unwrap_or_default())?;
-    let id = ObjectId::from_random(server.runtime().seeds.id()).to_string();
+    let id = ObjectId::from_random(server.runtime().random.id()).to_string();
     let lock = VariableLock { ttl: ttl.to_string(), lock_delay: delay.to_string(), id };
     let items = if request.items.is_empty() {
         None

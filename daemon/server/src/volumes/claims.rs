@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use nomadd_model::spec::{CSIMountOptions, VolumeRequest};
 use nomadd_model::{
-    Allocation, AllocationId, CSIVolume, CSIVolumeCapability, HostVolume, HostVolumeCapability, NodeId, Text,
+    Allocation, AllocationId, CSIVolume, CSIVolumeCapability, HostVolume, HostVolumeCapability, NodeId, SharedStr,
     VolumeCreate, VolumeOperation, parse_capacity,
 };
 use nomadd_rpc::{VolumeClaimResponse, VolumeReleaseRequest};
 use nomadd_runtime::TaskKind;
-use nomadd_state::{ClaimPhase, Command, CsiClaimTake, JobKey, ReleaseStep, allocation_index};
+use nomadd_state::{ClaimPhase, Command, CsiClaimTake, NamespacedKey, ReleaseStep, allocation_index};
 use tokio::sync::watch;
 
 use super::release::{self, ClaimKey};
@@ -30,16 +30,21 @@ type ClaimResultReceiver = watch::Receiver<Option<VolumeResult<VolumeClaimRespon
 
 /// The claims in progress, by allocation and volume label.
 #[derive(Debug, Default)]
-pub(super) struct InFlightClaims(Mutex<BTreeMap<(AllocationId, Text), ClaimResultReceiver>>);
+pub(super) struct InFlightClaims(Mutex<BTreeMap<(AllocationId, SharedStr), ClaimResultReceiver>>);
 
 impl InFlightClaims {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(AllocationId, Text), ClaimResultReceiver>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(AllocationId, SharedStr), ClaimResultReceiver>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Claims the volume of a `volume` block for an allocation of an authenticated node.
-pub(crate) async fn claim(server: &Server, node: NodeId, alloc_id: AllocationId, label: Text) -> VolumeClaimResponse {
+pub(crate) async fn claim(
+    server: &Server,
+    node: NodeId,
+    alloc_id: AllocationId,
+    label: SharedStr,
+) -> VolumeClaimResponse {
     let result = join_or_start_claim(server, node, alloc_id, label).await;
     result.unwrap_or_else(|error| VolumeClaimResponse { error: Some(error), ..VolumeClaimResponse::default() })
 }
@@ -54,7 +59,7 @@ pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> V
     if claim.node_id != node_id {
         return Err(permanent_error(format!("the claim of allocation {alloc_id} belongs to another node")));
     }
-    let key = ClaimKey { volume: JobKey { namespace, id: volume_id }, alloc_id };
+    let key = ClaimKey { volume: NamespacedKey { namespace, id: volume_id }, alloc_id };
     release::commit_step(server, &key, claim.create_index, ReleaseStep::NodeUnpublished, "").await
 }
 
@@ -62,7 +67,7 @@ async fn join_or_start_claim(
     server: &Server,
     node: NodeId,
     alloc_id: AllocationId,
-    label: Text,
+    label: SharedStr,
 ) -> VolumeResult<VolumeClaimResponse> {
     // The node may have received the allocation from a server that applied it sooner.
     server.barrier().await.map_err(retryable_error)?;

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use nomadd_model::{CSIVolume, NodeId, SecretMap, VolumeOperation};
 use nomadd_state::{
-    ClaimPhase, Command, CsiVolumeDeleting, CsiVolumeDeregister, CsiVolumeUpsert, JobKey, State, StoredCsiVolume,
+    ClaimPhase, Command, CsiVolumeDeleting, CsiVolumeDeregister, CsiVolumeUpsert, NamespacedKey, State, StoredCsiVolume,
 };
 
 use super::release::{self, ClaimKey};
 use super::{
-    Force, VolumeResult, commit, controller, dispatch, permanent_error, retryable_error, validate, volume_key,
-    with_secrets,
+    NodeConfirmation, VolumeResult, commit, controller, dispatch, permanent_error, retryable_error, validate,
+    volume_key, with_secrets,
 };
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
-use crate::keyring::{self, Owner};
+use crate::keyring::{self, EncryptionContext};
 use crate::operator::run_to_completion;
 use crate::server::Server;
 
@@ -55,11 +55,14 @@ pub async fn deregister(
     _caller: &Caller,
     namespace: &str,
     id: &str,
-    force: Force,
+    confirmation: NodeConfirmation,
 ) -> EndpointResult<u64> {
     find_volume(&server.state(), namespace, id)?;
-    let deregister =
-        CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::SkipNode };
+    let deregister = CsiVolumeDeregister {
+        namespace: namespace.into(),
+        id: id.into(),
+        force: confirmation == NodeConfirmation::Skipped,
+    };
     Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
 }
 
@@ -83,20 +86,20 @@ pub async fn delete(
         deleted.map_err(|error| {
             let hint =
                 if error.retryable { "; the plugin may have deleted the data, so repeat the command" } else { "" };
-            EndpointError::refused(format!("{error}{hint}"))
+            EndpointError::server_error(format!("{error}{hint}"))
         })
     })
     .await
 }
 
-/// Releases the claims of a node's terminal allocations; with `force` also without the node's confirmation.
+/// Releases the claims of a node's terminal allocations, with or without waiting for the node to confirm.
 pub async fn detach(
     server: &Server,
     _caller: &Caller,
     namespace: &str,
     id: &str,
     node: NodeId,
-    force: Force,
+    confirmation: NodeConfirmation,
 ) -> EndpointResult<u64> {
     let state = server.state();
     let stored = find_volume(&state, namespace, id)?;
@@ -110,7 +113,7 @@ pub async fn detach(
     let task_server = server.clone();
     run_to_completion(server, async move {
         for claim in claims {
-            release::release_for_detach(&task_server, &claim, force).await?;
+            release::release_for_detach(&task_server, &claim, confirmation).await?;
         }
         Ok(task_server.state().index())
     })
@@ -121,7 +124,7 @@ pub async fn detach(
 pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> EndpointResult<u64> {
     let index = server.barrier().await?;
     if server.state().csi_plugin(id).is_some() {
-        return Err(EndpointError::refused(format!(
+        return Err(EndpointError::server_error(format!(
             "plugin in use: it disappears when the jobs that run {id:?} are stopped"
         )));
     }
@@ -181,7 +184,7 @@ pub(super) async fn create_or_update(server: &Server, mut volume: CSIVolume, ori
     state.check_csi_volume(&volume).map_err(permanent_error)?;
     drop(state);
     // Encrypted first: if this failed after the plugin's call, its volume would be left without a record.
-    let owner = Owner::CsiVolume { namespace: &volume.namespace, id: &volume.id };
+    let owner = EncryptionContext::CsiVolume { namespace: &volume.namespace, id: &volume.id };
     let secrets = if volume.secrets.is_empty() {
         None
     } else {
@@ -246,13 +249,13 @@ async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> V
     Ok(expanded.capacity)
 }
 
-pub(super) async fn mark_deleting(server: &Server, key: &JobKey, deleting: bool) -> VolumeResult<u64> {
-    let JobKey { namespace, id } = key.clone();
+pub(super) async fn mark_deleting(server: &Server, key: &NamespacedKey, deleting: bool) -> VolumeResult<u64> {
+    let NamespacedKey { namespace, id } = key.clone();
     commit(server, Command::CsiVolumeDeleting(CsiVolumeDeleting { namespace, id, deleting })).await
 }
 
 /// Deletes a volume that is marked for deletion, and does nothing to one that is not. The caller holds its lock.
-pub(super) async fn finish_deletion(server: &Server, key: &JobKey, secrets: SecretMap) -> VolumeResult<u64> {
+pub(super) async fn finish_deletion(server: &Server, key: &NamespacedKey, secrets: SecretMap) -> VolumeResult<u64> {
     let state = server.state();
     let Some(stored) = state.csi_volume(&key.namespace, &key.id).filter(|stored| stored.deleting) else {
         return Ok(state.index());
@@ -261,6 +264,6 @@ pub(super) async fn finish_deletion(server: &Server, key: &JobKey, secrets: Secr
     drop(state);
     volume.secrets.extend(secrets.0);
     controller::call(server, &volume.plugin_id.clone(), VolumeOperation::Delete { volume }).await?;
-    let JobKey { namespace, id } = key.clone();
+    let NamespacedKey { namespace, id } = key.clone();
     commit(server, Command::CsiVolumeDeregister(CsiVolumeDeregister { namespace, id, force: false })).await
 }

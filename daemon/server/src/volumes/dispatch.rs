@@ -26,7 +26,7 @@ pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperatio
 }
 
 async fn run_locally(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
-    server.streams().run_operation(node, server.runtime().seeds.id(), operation).await
+    server.streams().run_operation(node, server.runtime().random.id(), operation).await
 }
 
 async fn relay(

@@ -6,10 +6,12 @@
 use nomadd_model::{Feature, HostVolume, Node, NodeId, NodeStatus, ObjectId, VolumeOperation};
 use nomadd_scheduler::constraint;
 use nomadd_scheduler::target::Target;
-use nomadd_state::{Command, HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, JobKey, State, StickyClaimDelete};
+use nomadd_state::{
+    Command, HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, NamespacedKey, State, StickyClaimDelete,
+};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Force, VolumeResult, commit, dispatch, permanent_error, validate, volume_key};
+use super::{NodeConfirmation, VolumeResult, commit, dispatch, permanent_error, validate, volume_key};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::operator::run_to_completion;
@@ -34,8 +36,15 @@ pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> 
     create_or_update(server, HostVolume { plugin_id: String::new(), ..volume }).await
 }
 
-/// Deletes a volume that no allocation uses. With `force`, its record is removed even if its node cannot delete it.
-pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> EndpointResult<u64> {
+/// Deletes a volume that no allocation uses. If the node's confirmation is skipped, the record is removed
+/// even if the node cannot delete the volume.
+pub async fn delete(
+    server: &Server,
+    _caller: &Caller,
+    namespace: &str,
+    id: &str,
+    confirmation: NodeConfirmation,
+) -> EndpointResult<u64> {
     let volume = find_volume(&server.state(), namespace, id)?;
     let task_server = server.clone();
     run_to_completion(server, async move {
@@ -44,10 +53,10 @@ pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str
         let volume = find_volume(&task_server.state(), &volume.namespace, &volume.id)?;
         mark_deleting(&task_server, &volume, true).await?;
         if let Err(error) = delete_on_node(&task_server, &volume).await
-            && force == Force::RequireNode
+            && confirmation == NodeConfirmation::Required
         {
             mark_deleting(&task_server, &volume, false).await?;
-            return Err(EndpointError::refused(format!(
+            return Err(EndpointError::server_error(format!(
                 "{error}; to remove only the volume's record, repeat with -force"
             )));
         }
@@ -91,7 +100,7 @@ pub(super) async fn ensure_volume(server: &Server, node: NodeId, volume: HostVol
 }
 
 /// Finishes a deletion that an earlier leader marked. If the node fails, the volume stays and the operator can retry.
-pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> VolumeResult<()> {
+pub(super) async fn resume_deletion(server: &Server, key: &NamespacedKey) -> VolumeResult<()> {
     let find_deleting =
         || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
     let Some(stored) = find_deleting() else { return Ok(()) };
@@ -167,12 +176,12 @@ fn select_node(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
         }
     }
     if !volume.node_id.is_empty() && existing_count + infeasible_count == 0 {
-        return Err(EndpointError::refused(format!(
+        return Err(EndpointError::server_error(format!(
             "could not place volume {:?}: no such node {}",
             volume.name, volume.node_id
         )));
     }
-    Err(EndpointError::refused(format!(
+    Err(EndpointError::server_error(format!(
         "could not place volume {:?}: no node meets constraints: {existing_count} nodes had existing volume, 0 nodes filtered by node pool governance, {infeasible_count} nodes were infeasible",
         volume.name
     )))
@@ -221,7 +230,7 @@ async fn provision(server: &Server, mut volume: HostVolume) -> VolumeResult<(u64
     match &existing {
         Some(existing) => volume.id.clone_from(&existing.id),
         None => {
-            volume.id = ObjectId::from_random(server.runtime().seeds.id()).to_string();
+            volume.id = ObjectId::from_random(server.runtime().random.id()).to_string();
             upsert(server, HostVolume { host_path: String::new(), ..volume.clone() }, Some(0)).await?;
         }
     }
@@ -284,11 +293,11 @@ async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -
 }
 
 async fn mark_deleting(server: &Server, volume: &HostVolume, deleting: bool) -> VolumeResult<u64> {
-    let JobKey { namespace, id } = volume_key(&volume.namespace, &volume.id);
+    let NamespacedKey { namespace, id } = volume_key(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDeleting(HostVolumeDeleting { namespace, id, deleting })).await
 }
 
 async fn remove(server: &Server, volume: &HostVolume) -> VolumeResult<u64> {
-    let JobKey { namespace, id } = volume_key(&volume.namespace, &volume.id);
+    let NamespacedKey { namespace, id } = volume_key(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDelete(HostVolumeDelete { namespace, id })).await
 }

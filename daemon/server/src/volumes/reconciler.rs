@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nomadd_model::{SecretMap, Time};
 use nomadd_runtime::{Backoff, TaskKind};
-use nomadd_state::{JobKey, ReleaseAction, State, Table, WatchKey};
+use nomadd_state::{NamespacedKey, ReleaseAction, State, Table, WatchKey};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -28,8 +28,8 @@ const DEBOUNCE: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum WorkItem {
     Release(ClaimKey),
-    DeleteCsiVolume(JobKey),
-    DeleteHostVolume(JobKey),
+    DeleteCsiVolume(NamespacedKey),
+    DeleteHostVolume(NamespacedKey),
 }
 
 /// The work that can be done now, and when more becomes due.
@@ -90,7 +90,7 @@ pub(crate) async fn run(server: Server) {
 
 /// Retries a work item with backoff until it succeeds or cannot proceed.
 async fn run_with_retries(server: Server, work: WorkItem, finished_tx: mpsc::Sender<WorkItem>) {
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 0.25);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().random, 0.25);
     let mut last_error = None;
     while let Err(error) = attempt(&server, &work).await {
         if last_error.as_ref() != Some(&error) {

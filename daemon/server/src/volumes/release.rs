@@ -2,9 +2,9 @@
 //! committed before the next begins, so any leader can continue.
 
 use nomadd_model::{AllocationId, CSIVolume, VolumeOperation, VolumeUsage};
-use nomadd_state::{Command, CsiClaimRelease, JobKey, ReleaseAction, ReleaseStep, StoredClaim};
+use nomadd_state::{Command, CsiClaimRelease, NamespacedKey, ReleaseAction, ReleaseStep, StoredClaim};
 
-use super::{Force, VolumeResult, commit, controller, dispatch, permanent_error, with_secrets};
+use super::{NodeConfirmation, VolumeResult, commit, controller, dispatch, permanent_error, with_secrets};
 use crate::server::Server;
 
 /// The longest error text that a claim stores, in characters.
@@ -16,7 +16,7 @@ const MAX_STEPS: usize = 8;
 /// Identifies a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClaimKey {
-    pub(super) volume: JobKey,
+    pub(super) volume: NamespacedKey,
     pub(super) alloc_id: AllocationId,
 }
 
@@ -67,7 +67,11 @@ pub(super) async fn advance(server: &Server, key: &ClaimKey) -> VolumeResult<Opt
 }
 
 /// Releases a claim for `volume detach`, or returns the reason why it cannot.
-pub(super) async fn release_for_detach(server: &Server, key: &ClaimKey, force: Force) -> VolumeResult<()> {
+pub(super) async fn release_for_detach(
+    server: &Server,
+    key: &ClaimKey,
+    confirmation: NodeConfirmation,
+) -> VolumeResult<()> {
     let alloc = key.alloc_id.short();
     let blocker = match advance(server, key).await {
         Ok(None) => return Ok(()),
@@ -79,7 +83,7 @@ pub(super) async fn release_for_detach(server: &Server, key: &ClaimKey, force: F
         )),
         Err(error) => error,
     };
-    if force == Force::RequireNode {
+    if confirmation == NodeConfirmation::Required {
         return Err(blocker);
     }
     tracing::warn!(volume = %key.volume.id, %alloc, "an operator forces the release of a volume claim");
@@ -107,7 +111,7 @@ pub(super) async fn commit_step(
     step: ReleaseStep,
     error: &str,
 ) -> VolumeResult<u64> {
-    let JobKey { namespace, id: volume_id } = key.volume.clone();
+    let NamespacedKey { namespace, id: volume_id } = key.volume.clone();
     let release = CsiClaimRelease {
         namespace,
         volume_id,

@@ -2,7 +2,7 @@
 //!
 //! Workers are started on demand and never stopped: one whose slot is above the count finishes its evaluation and then idles.
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -45,7 +45,7 @@ impl WorkerConfig {
     }
 
     /// The filter for the broker; empty if every type is enabled.
-    fn scheduler_filter(&self) -> Vec<Text> {
+    fn scheduler_filter(&self) -> Vec<SharedStr> {
         if JOB_SCHEDULERS.iter().all(|kind| self.enabled.iter().any(|name| name == kind)) {
             return Vec::new();
         }
@@ -83,7 +83,7 @@ pub(crate) async fn spawn_workers(server: &Server, spawn: impl Fn(usize)) {
 }
 
 /// Waits until `slot` is in use, and returns the broker filter for its worker.
-pub(super) async fn wait_until_active(config: &mut watch::Receiver<WorkerConfig>, slot: usize) -> Vec<Text> {
+pub(super) async fn wait_until_active(config: &mut watch::Receiver<WorkerConfig>, slot: usize) -> Vec<SharedStr> {
     loop {
         let filter = Some(config.borrow_and_update())
             .filter(|config| slot < config.count)

@@ -57,9 +57,9 @@ async fn writes_are_rejected_without_acls_and_outside_the_authoritative_region()
         TestHost::start(|config| (config.acl.enabled, config.acl.authoritative_region) = (true, "west".into())).await;
     east.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     let misdirected = acl::put_policy(&east.server, policy()).await.unwrap_err();
-    assert_eq!((misdirected.status, misdirected.message.as_str()), (acl::MISDIRECTED, "west"));
+    assert_eq!((misdirected.status, misdirected.message.as_str()), (acl::MISDIRECTED_REQUEST, "west"));
     let token = |global: bool| acl::put_token(&east.server, from_json(json!({"Type": "management", "Global": global})));
-    assert_eq!(token(true).await.unwrap_err().status, acl::MISDIRECTED);
+    assert_eq!(token(true).await.unwrap_err().status, acl::MISDIRECTED_REQUEST);
     token(false).await.unwrap();
 }
 

@@ -304,7 +304,7 @@ async fn a_rolling_update_proceeds_as_allocations_become_healthy() {
     assert_eq!(env["V"], "1");
     let to_current = JobRevertRequest { job_id: "roll".into(), job_version: 2, ..JobRevertRequest::default() };
     let error = jobs::revert(&host.server, &caller(), to_current).await.unwrap_err();
-    assert_eq!(error, EndpointError::refused("can't revert to current version"));
+    assert_eq!(error, EndpointError::server_error("can't revert to current version"));
     let unknown = JobRevertRequest { job_id: "roll".into(), job_version: 50, ..JobRevertRequest::default() };
     let error = jobs::revert(&host.server, &caller(), unknown).await.unwrap_err();
     assert_eq!(error.message, "job \"roll\" in namespace \"default\" at version 50 not found");
@@ -439,7 +439,7 @@ async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let invalid = job("x", |job| job["TaskGroups"] = serde_json::json!([]));
     let request = JobRegisterRequest { job: Some(invalid.clone()), ..JobRegisterRequest::default() };
     let error = jobs::register(&host.server, &caller(), request).await.unwrap_err();
-    assert_eq!(error, EndpointError::refused("1 error occurred:\n\t* Missing job task groups\n\n"));
+    assert_eq!(error, EndpointError::server_error("1 error occurred:\n\t* Missing job task groups\n\n"));
     let request = JobValidateRequest { job: Some(invalid), ..JobValidateRequest::default() };
     let response = jobs::validate(&host.server, &caller(), request).unwrap();
     assert_eq!(response.validation_errors, ["Missing job task groups"]);

@@ -3,7 +3,7 @@
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{AllocationId, CSIVolume, ClientStatus, Duration, HostVolume, SecretMap, VolumeCreate};
 use nomadd_runtime::Runtime;
-use nomadd_server::volumes::{Force, csi, host as host_volumes};
+use nomadd_server::volumes::{NodeConfirmation, csi, host as host_volumes};
 use nomadd_server::{Caller, Config};
 use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CsiVolumeDeleting};
 
@@ -95,10 +95,11 @@ async fn claim_on_down_node(attach: ControllerAttach) -> (TestHost, FakeStorageN
 async fn a_claim_on_a_down_node_needs_force_without_controller_fencing() {
     let (host, node, _) = claim_on_down_node(ControllerAttach::Unsupported).await;
     let caller = Caller::anonymous();
-    let error = csi::detach(&host.server, &caller, "default", "v", node.id, Force::RequireNode).await.unwrap_err();
+    let error =
+        csi::detach(&host.server, &caller, "default", "v", node.id, NodeConfirmation::Required).await.unwrap_err();
     assert!(error.message.contains("-force"), "{error}");
     assert_eq!(host.server.state().csi_claims().count(), 1);
-    csi::detach(&host.server, &caller, "default", "v", node.id, Force::SkipNode).await.unwrap();
+    csi::detach(&host.server, &caller, "default", "v", node.id, NodeConfirmation::Skipped).await.unwrap();
     assert_eq!(host.server.state().csi_claims().count(), 0);
 }
 
@@ -107,7 +108,9 @@ async fn a_controller_fences_a_down_node_after_the_grace_period() {
     let (host, node, controller) = claim_on_down_node(ControllerAttach::Supported).await;
     controller.take_operations();
     assert!(
-        csi::detach(&host.server, &Caller::anonymous(), "default", "v", node.id, Force::RequireNode).await.is_err()
+        csi::detach(&host.server, &Caller::anonymous(), "default", "v", node.id, NodeConfirmation::Required)
+            .await
+            .is_err()
     );
     assert!(controller.take_operations().is_empty());
     host.server.runtime().clock.advance(Duration::from_secs(121));
@@ -165,9 +168,10 @@ async fn a_create_block_provisions_a_missing_volume_once() {
     let created = node.claim(id).await.host_volume.unwrap();
     assert_eq!(created.host_path, format!("/volumes/{}", created.id));
     assert_eq!(node.claim(id).await.host_volume.unwrap().id, created.id);
-    let error = host_volumes::delete(&host.server, &Caller::anonymous(), "default", &created.id, Force::SkipNode)
-        .await
-        .unwrap_err();
+    let error =
+        host_volumes::delete(&host.server, &Caller::anonymous(), "default", &created.id, NodeConfirmation::Skipped)
+            .await
+            .unwrap_err();
     assert!(error.message.contains("is in use"), "{error}");
 }
 
@@ -194,16 +198,16 @@ async fn a_host_volume_name_is_unique_per_node_and_deletion_on_a_down_node_needs
             .contains("1 nodes had existing volume")
     );
     let (_, b) = host_volumes::create(server, caller, volume_named("b")).await.unwrap();
-    host_volumes::delete(server, caller, "default", &a.id, Force::RequireNode).await.unwrap();
+    host_volumes::delete(server, caller, "default", &a.id, NodeConfirmation::Required).await.unwrap();
     node.report_down().await;
     assert!(
-        host_volumes::delete(server, caller, "default", &b.id, Force::RequireNode)
+        host_volumes::delete(server, caller, "default", &b.id, NodeConfirmation::Required)
             .await
             .unwrap_err()
             .message
             .contains("is down")
     );
-    host_volumes::delete(server, caller, "default", &b.id, Force::SkipNode).await.unwrap();
+    host_volumes::delete(server, caller, "default", &b.id, NodeConfirmation::Skipped).await.unwrap();
     assert_eq!(node.take_operations(), ["host-create a", "host-create b", "host-delete a"]);
     assert_eq!(server.state().host_volumes().count(), 0);
 }

@@ -9,9 +9,9 @@ use nomadd_model::{Allocation, AllocationId, DesiredTransition, NodeId};
 use super::{Applier, summaries, versions};
 use crate::command::AllocationDesiredTransitions;
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::Response;
-use crate::usage::Footprint;
+use crate::usage::ResourceFootprint;
 use crate::watch::{Table, WatchKey};
 
 /// Whether the allocation counts towards its job's status.
@@ -24,7 +24,7 @@ impl Applier<'_> {
     pub(crate) fn update_allocation(
         &mut self,
         id: AllocationId,
-        new_footprint: Option<&Footprint>,
+        new_footprint: Option<&ResourceFootprint>,
         change: impl FnOnce(&mut Allocation),
     ) -> bool {
         let Some(old) = self.state.allocations.get(&id).cloned() else { return false };
@@ -39,10 +39,10 @@ impl Applier<'_> {
         &mut self,
         old: Option<Arc<Allocation>>,
         new: Allocation,
-        new_footprint: Option<&Footprint>,
+        new_footprint: Option<&ResourceFootprint>,
     ) {
         let (id, node) = (new.id, new.node_id);
-        let key = JobKey::new(&new.namespace, &new.job_id);
+        let key = NamespacedKey::new(&new.namespace, &new.job_id);
         if old.as_ref().is_none_or(|old| old.alloc_modify_index != new.alloc_modify_index) {
             self.notify_node(node, id);
         }
@@ -59,7 +59,7 @@ impl Applier<'_> {
     }
 
     /// Updates the node's usage. A terminal allocation never regains its resources, which may have been reassigned.
-    fn update_usage(&mut self, old: Option<&Allocation>, new: &Allocation, new_footprint: Option<&Footprint>) {
+    fn update_usage(&mut self, old: Option<&Allocation>, new: &Allocation, new_footprint: Option<&ResourceFootprint>) {
         let held_before = old.is_some_and(|old| self.state.holds_resources(old));
         let is_terminal = |allocation: &Allocation| allocation.client_status.is_terminal();
         match old {
@@ -77,14 +77,14 @@ impl Applier<'_> {
             return;
         }
         if held_before && let Some(old) = old {
-            self.subtract_usage(old.node_id, &Footprint::from_resources(&old.allocated_resources));
+            self.subtract_usage(old.node_id, &ResourceFootprint::from_resources(&old.allocated_resources));
         }
         if holds_now {
             let computed;
             let footprint = match new_footprint {
                 Some(footprint) => footprint,
                 None => {
-                    computed = Footprint::from_resources(&new.allocated_resources);
+                    computed = ResourceFootprint::from_resources(&new.allocated_resources);
                     &computed
                 }
             };
@@ -97,7 +97,7 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn subtract_usage(&mut self, node: NodeId, footprint: &Footprint) {
+    pub(crate) fn subtract_usage(&mut self, node: NodeId, footprint: &ResourceFootprint) {
         let index = self.index;
         if let Some(record) = self.state.nodes.get_mut(&node) {
             let record = Arc::make_mut(record);
@@ -111,11 +111,14 @@ impl Applier<'_> {
         let Some(allocation) = self.state.allocations.get(&id).cloned() else { return };
         if self.state.holds_resources(&allocation) {
             self.state.released.insert(id);
-            self.subtract_usage(allocation.node_id, &Footprint::from_resources(&allocation.allocated_resources));
+            self.subtract_usage(
+                allocation.node_id,
+                &ResourceFootprint::from_resources(&allocation.allocated_resources),
+            );
         }
     }
 
-    fn update_indexes(&mut self, key: &JobKey, old: Option<&Allocation>, new: &Allocation) {
+    fn update_indexes(&mut self, key: &NamespacedKey, old: Option<&Allocation>, new: &Allocation) {
         let index = self.index;
         let record = self.record_mut(key);
         let record_id = record.record_id;
@@ -168,7 +171,7 @@ impl Applier<'_> {
         if self.state.holds_resources(&old) && self.state.nodes.contains_key(&old.node_id) {
             return false;
         }
-        let key = JobKey::new(&old.namespace, &old.job_id);
+        let key = NamespacedKey::new(&old.namespace, &old.job_id);
         let record = self.record_mut(&key);
         let record_id = record.record_id;
         record.allocations = record.allocations.saturating_sub(1);

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus, Job, Text, Trigger};
+use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus, Job, SharedStr, Trigger};
 
 use super::{Applier, jobs};
 use crate::command::{JobDispatch, PeriodicLaunch};
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{ChildOutcome, Refused, Response};
 use crate::table::children::{has_active_schedule, is_dispatchable};
 
@@ -26,13 +26,13 @@ impl Applier<'_> {
             return Err(Refused::InvalidState("can't force run non-tracked job".into()));
         };
         let id = format!("{parent_id}/periodic-{}", time.unix_nanos().div_euclid(NANOS_PER_SECOND));
-        let key = JobKey { namespace: parent.namespace.clone(), id: id.into() };
+        let key = NamespacedKey { namespace: parent.namespace.clone(), id: id.into() };
         if !forced {
             if time <= last_launch {
                 return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Duplicate));
             }
             // A skipped launch time is recorded too, or the next leader would launch it late.
-            self.record_mut(&JobKey::new(&namespace, &parent_id)).last_launch = time;
+            self.record_mut(&NamespacedKey::new(&namespace, &parent_id)).last_launch = time;
         }
         if let Some(existing) = self.state.job(&key.namespace, &key.id).cloned() {
             // Two launches in one second are the same child. An operator still gets an evaluation to follow.
@@ -70,7 +70,7 @@ impl Applier<'_> {
             return Err(Refused::InvalidState(format!("Specified job {parent_id:?} is stopped").into()));
         }
         if let Some(existing) = self.state.dispatched_child(&namespace, &parent_id, &idempotency_token) {
-            let key = JobKey::new(&existing.namespace, &existing.id);
+            let key = NamespacedKey::new(&existing.namespace, &existing.id);
             return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Duplicate));
         }
         jobs::check_modify_index(Some(&parent), Some(parent_modify_index).filter(|index| *index != 0))?;
@@ -78,7 +78,7 @@ impl Applier<'_> {
             return Err(Refused::InvalidState("a job without an id cannot be dispatched".into()));
         }
         jobs::check_modify_index(self.state.job(&namespace, &id), Some(0))?;
-        let key = JobKey::new(&parent.namespace, &id);
+        let key = NamespacedKey::new(&parent.namespace, &id);
         let mut child = Job {
             dispatched: true,
             dispatch_idempotency_token: idempotency_token.to_string(),
@@ -91,7 +91,7 @@ impl Applier<'_> {
     }
 
     /// Restarts the schedule of a job whose new version enables or changes its periodic launches.
-    pub(crate) fn restart_schedule(&mut self, key: &JobKey, old: Option<&Job>, new: &Job) {
+    pub(crate) fn restart_schedule(&mut self, key: &NamespacedKey, old: Option<&Job>, new: &Job) {
         let is_unchanged = old.is_some_and(|old| has_active_schedule(old) && old.periodic == new.periodic);
         if has_active_schedule(new) && !is_unchanged {
             let now = self.now;
@@ -101,7 +101,7 @@ impl Applier<'_> {
         }
     }
 
-    fn derive_child(&self, parent: &Job, id: &Text) -> Job {
+    fn derive_child(&self, parent: &Job, id: &SharedStr) -> Job {
         Job {
             id: id.clone(),
             name: id.clone(),
@@ -113,7 +113,13 @@ impl Applier<'_> {
         }
     }
 
-    fn create_child(&mut self, key: &JobKey, child: Job, evaluation_id: EvaluationId, trigger: Trigger) -> Response {
+    fn create_child(
+        &mut self,
+        key: &NamespacedKey,
+        child: Job,
+        evaluation_id: EvaluationId,
+        trigger: Trigger,
+    ) -> Response {
         // The dispatched child of a periodic job only launches children of its own.
         let evaluation_id = if child.periodic.is_some() { EvaluationId::NONE } else { evaluation_id };
         let evaluation = new_evaluation(&child, evaluation_id, trigger);
@@ -123,7 +129,7 @@ impl Applier<'_> {
         self.child_response(key, evaluation_id, ChildOutcome::Created)
     }
 
-    fn child_response(&self, key: &JobKey, evaluation_id: EvaluationId, outcome: ChildOutcome) -> Response {
+    fn child_response(&self, key: &NamespacedKey, evaluation_id: EvaluationId, outcome: ChildOutcome) -> Response {
         let create_index = self.state.job(&key.namespace, &key.id).map_or(0, |job| job.create_index);
         Response::Child { index: self.index, id: key.id.clone(), create_index, evaluation_id, outcome }
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, DeploymentId, NodeId, TaskState, Text};
+use nomadd_model::{Allocation, DeploymentId, NodeId, SharedStr, TaskState};
 
 use super::Applier;
 use crate::command::{AllocationClientUpdate, AllocationClientUpdates};
@@ -20,7 +20,7 @@ impl Applier<'_> {
         let mut count = 0;
         let mut nodes = BTreeSet::new();
         let mut accepted_batches = BTreeSet::new();
-        let mut description = Text::default();
+        let mut description = SharedStr::default();
         for mut update in command.updates {
             let Some(old) = self.state.allocations.get(&update.id).cloned() else { continue };
             if update.sequence != 0 && !accepted_batches.contains(&(old.node_id, update.sequence)) {
@@ -166,7 +166,7 @@ impl Applier<'_> {
         deployment.modify_index = index;
         deployment.modify_time = nanos;
         let is_active = deployment.status.is_active();
-        let key = crate::key::JobKey::new(&deployment.namespace, &deployment.job_id);
+        let key = crate::key::NamespacedKey::new(&deployment.namespace, &deployment.job_id);
         if was_active != is_active
             && let Some(record) = self.existing_record_mut(&key)
         {
@@ -179,7 +179,7 @@ impl Applier<'_> {
 }
 
 /// Returns the task name from the allocation's resources, so that both share one string.
-fn shared_task_name(allocation: &Allocation, name: &Text) -> Text {
+fn shared_task_name(allocation: &Allocation, name: &SharedStr) -> SharedStr {
     allocation.allocated_resources.tasks.get_key_value(name).map_or_else(|| name.clone(), |(shared, _)| shared.clone())
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{CSIVolume, Text};
+use nomadd_model::{CSIVolume, SharedStr};
 
 use super::{Applier, jobs};
 use crate::claim::{ClaimPhase, ReleaseAction, StoredClaim};
@@ -11,7 +11,7 @@ use crate::command::{
     CsiClaimRelease, CsiClaimTake, CsiVolumeDeleting, CsiVolumeDeregister, CsiVolumeUpsert, ReleaseStep,
 };
 use crate::event::{EventKind, Payload, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::table::csi::StoredCsiVolume;
 use crate::watch::Table;
@@ -153,7 +153,7 @@ impl Applier<'_> {
         let next_action = self.state.next_release_action(&stored, old, self.now);
         let advance_to = |state| {
             let release_time = if old.state == ClaimPhase::Taken { self.now } else { old.release_time };
-            Some(StoredClaim { state, release_time, error: Text::default(), ..old.clone() })
+            Some(StoredClaim { state, release_time, error: SharedStr::default(), ..old.clone() })
         };
         let new = match step {
             ReleaseStep::Failed => Some(StoredClaim { error, ..old.clone() }),
@@ -193,7 +193,7 @@ impl Applier<'_> {
         Refused::InvalidState(format!("volume in use: {}: {claim}", stored.volume.id).into())
     }
 
-    fn remove_csi_volume(&mut self, key: &JobKey) {
+    fn remove_csi_volume(&mut self, key: &NamespacedKey) {
         let Some(old) = self.state.csi_volumes.remove(key) else { return };
         for claim in &old.claims {
             self.state.csi_volumes_by_node.remove(&(claim.node_id, key.clone()));

@@ -9,7 +9,7 @@ use nomadd_model::{DependencyState, Evaluation, EvaluationStatus, Job};
 
 use super::{Applier, JobChanges};
 use crate::dependency::{Evaluator, edges, has_dependencies};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::table::children::dispatch_token_key;
 
 impl Applier<'_> {
@@ -20,7 +20,7 @@ impl Applier<'_> {
     }
 
     /// Unblocks the job and its dependents if one of their groups no longer has to wait.
-    pub(crate) fn wake_dependents(&mut self, key: &JobKey, touched: JobChanges) {
+    pub(crate) fn wake_dependents(&mut self, key: &NamespacedKey, touched: JobChanges) {
         let state = &*self.state;
         // A new version may have dropped the `depends_on` blocks that made the job wait.
         let may_wait = touched.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
@@ -29,7 +29,7 @@ impl Applier<'_> {
         for waiter in state.dependents(key).chain(may_wait.then_some(key)) {
             for evaluation in state.waiting_evaluations(&waiter.namespace, &waiter.id) {
                 let job = state.job(&waiter.namespace, &waiter.id).filter(|job| !job.stop);
-                let gates = job.map(|job| evaluator.gates(job)).unwrap_or_default();
+                let gates = job.map(|job| evaluator.dependency_gates(job)).unwrap_or_default();
                 if evaluation
                     .waiting_groups
                     .iter()
@@ -73,7 +73,7 @@ impl Applier<'_> {
 
     /// Copies the failed groups from a processed evaluation. They have no allocations, and count as failed in the
     /// summary.
-    pub(crate) fn record_failed_groups(&mut self, key: &JobKey, evaluation: &Evaluation) {
+    pub(crate) fn record_failed_groups(&mut self, key: &NamespacedKey, evaluation: &Evaluation) {
         let Some(record) = self.state.jobs.get(key) else { return };
         if evaluation.status != EvaluationStatus::Complete || record.failed_groups == evaluation.failed_groups {
             return;

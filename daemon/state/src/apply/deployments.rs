@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    AllocDeploymentStatus, AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, Text,
+    AllocDeploymentStatus, AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, SharedStr,
 };
 
 use super::evaluations::adjust_count;
 use super::{Applier, jobs};
 use crate::command::{DeploymentAllocHealth, DeploymentDelete, DeploymentPromote, DeploymentStatusSet};
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
 
@@ -23,8 +23,8 @@ impl Applier<'_> {
         let id = new.id;
         let old = self.state.deployments.get(&id).cloned();
         let key = match &old {
-            Some(old) => JobKey::new(&old.namespace, &old.job_id),
-            None => JobKey::new(&new.namespace, &new.job_id),
+            Some(old) => NamespacedKey::new(&old.namespace, &old.job_id),
+            None => NamespacedKey::new(&new.namespace, &new.job_id),
         };
         new.namespace = key.namespace.clone();
         new.job_id = key.id.clone();
@@ -81,7 +81,7 @@ impl Applier<'_> {
             deployment.status_description = update.description.to_string();
         });
         if update.status == DeploymentStatus::Successful {
-            let key = JobKey::new(&deployment.namespace, &deployment.job_id);
+            let key = NamespacedKey::new(&deployment.namespace, &deployment.job_id);
             self.set_stable(&key, Some(deployment.job_create_index), deployment.job_version, true);
         }
         self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(update.deployment_id));
@@ -122,7 +122,7 @@ impl Applier<'_> {
         if let Some(unknown) = groups.iter().find(|name| !deployment.task_groups.contains_key(*name)) {
             return reject(format!("Task group {unknown:?} is not part of deployment {:?}", id.to_string()));
         }
-        let selected: Vec<&Text> = deployment
+        let selected: Vec<&SharedStr> = deployment
             .task_groups
             .iter()
             .filter(|(name, group)| group.desired_canaries > 0 && (groups.is_empty() || groups.contains(name)))
@@ -218,7 +218,7 @@ impl Applier<'_> {
                 continue;
             }
             self.state.deployments.remove(id);
-            let key = JobKey::new(&deployment.namespace, &deployment.job_id);
+            let key = NamespacedKey::new(&deployment.namespace, &deployment.job_id);
             let record = self.record_mut(&key);
             record.deployments = record.deployments.saturating_sub(1);
             let record_id = record.record_id;

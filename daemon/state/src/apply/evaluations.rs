@@ -7,7 +7,7 @@ use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus};
 use super::Applier;
 use crate::command::EvaluationDelete;
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::Response;
 use crate::watch::WatchKey;
 
@@ -15,7 +15,7 @@ impl Applier<'_> {
     /// Upserts the evaluations attached to a command.
     pub(crate) fn upsert_evaluations(&mut self, evaluations: impl IntoIterator<Item = Evaluation>) {
         for evaluation in evaluations {
-            let key = JobKey::new(&evaluation.namespace, &evaluation.job_id);
+            let key = NamespacedKey::new(&evaluation.namespace, &evaluation.job_id);
             let all_placed = evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty();
             let id = evaluation.id;
             if evaluation.status == EvaluationStatus::Blocked && !evaluation.waiting_groups.is_empty() {
@@ -36,8 +36,8 @@ impl Applier<'_> {
         let old = self.state.evaluations.get(&id).cloned();
         let key = match &old {
             // An evaluation never moves to another job.
-            Some(old) => JobKey::new(&old.namespace, &old.job_id),
-            None => JobKey::new(&new.namespace, &new.job_id),
+            Some(old) => NamespacedKey::new(&old.namespace, &old.job_id),
+            None => NamespacedKey::new(&new.namespace, &new.job_id),
         };
         new.namespace = key.namespace.clone();
         new.job_id = key.id.clone();
@@ -71,7 +71,7 @@ impl Applier<'_> {
     }
 
     /// Cancels a job's blocked evaluations after another evaluation has placed everything.
-    fn cancel_blocked(&mut self, key: &JobKey, successful_id: EvaluationId) {
+    fn cancel_blocked(&mut self, key: &NamespacedKey, successful_id: EvaluationId) {
         if self.state.jobs.get(key).is_none_or(|record| record.blocked_evaluations == 0) {
             return;
         }
@@ -93,7 +93,7 @@ impl Applier<'_> {
         let mut count = 0;
         for id in &command.evaluations {
             let Some(old) = self.state.evaluations.remove(id) else { continue };
-            let key = JobKey::new(&old.namespace, &old.job_id);
+            let key = NamespacedKey::new(&old.namespace, &old.job_id);
             let record = self.record_mut(&key);
             record.evaluations = record.evaluations.saturating_sub(1);
             adjust_count(&mut record.live_evaluations, !old.status.is_terminal(), false);

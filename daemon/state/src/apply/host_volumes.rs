@@ -10,7 +10,7 @@ use super::placements::PendingPlacement;
 use super::{Applier, jobs};
 use crate::command::{HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, StickyClaimDelete};
 use crate::event::{EventKind, Payload, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::table::host_volumes::{StoredHostVolume, allocation_index, host_requests_conflict, sticky_key};
 use crate::watch::Table;
@@ -133,7 +133,7 @@ impl Applier<'_> {
     }
 
     /// Removes the sticky claims of a job that is being removed.
-    pub(crate) fn drop_sticky_claims(&mut self, job: &JobKey) {
+    pub(crate) fn drop_sticky_claims(&mut self, job: &NamespacedKey) {
         self.remove_sticky_claims(self.state.sticky_claims_by_job(&job.namespace, &job.id).cloned().collect());
     }
 

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use nomadd_model::update::specification_changed;
-use nomadd_model::{AllocationId, Job, JobStatus, Text, Time};
+use nomadd_model::{AllocationId, Job, JobStatus, SharedStr, Time};
 
 use super::{Applier, summaries, versions};
 use crate::command::{CommandSet, JobDelete, JobDeregister, JobRegister};
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
 
@@ -25,7 +25,7 @@ pub(crate) fn check_modify_index(job: Option<&Arc<Job>>, expected: Option<u64>) 
     }
 }
 
-pub(crate) fn not_found_response(kind: &str, id: &Text) -> Response {
+pub(crate) fn not_found_response(kind: &str, id: &SharedStr) -> Response {
     Response::Refused(not_found_error(kind, id))
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn not_found_error(kind: &str, id: &str) -> Refused {
 impl Applier<'_> {
     pub(crate) fn job_register(&mut self, command: JobRegister) -> Response {
         let JobRegister { job, submission, evaluation, enforce_index, tracked_versions } = command;
-        let key = JobKey::new(&job.namespace, &job.id);
+        let key = NamespacedKey::new(&job.namespace, &job.id);
         if job.id.is_empty() {
             return Response::Refused(Refused::InvalidState("a job without an id cannot be registered".into()));
         }
@@ -67,7 +67,13 @@ impl Applier<'_> {
     }
 
     /// Writes a new version of a job, or the first.
-    pub(crate) fn put_job(&mut self, key: &JobKey, job: Arc<Job>, existing: Option<&Arc<Job>>, tracked_versions: u64) {
+    pub(crate) fn put_job(
+        &mut self,
+        key: &NamespacedKey,
+        job: Arc<Job>,
+        existing: Option<&Arc<Job>>,
+        tracked_versions: u64,
+    ) {
         let index = self.index;
         let mut job = Arc::unwrap_or_clone(job);
         job.create_index = existing.map_or(index, |job| job.create_index);
@@ -109,7 +115,13 @@ impl Applier<'_> {
 
     /// Writes a version that the server derives from the current one by a stop or a scale. It inherits that version's source,
     /// except under the first command set, whose servers would not store it.
-    pub(crate) fn put_derived_version(&mut self, key: &JobKey, job: Job, current: &Arc<Job>, tracked_versions: u64) {
+    pub(crate) fn put_derived_version(
+        &mut self,
+        key: &NamespacedKey,
+        job: Job,
+        current: &Arc<Job>,
+        tracked_versions: u64,
+    ) {
         // Read first: writing the new version may drop the current one from the history.
         let source = self.state.job_submission(&key.namespace, &key.id, current.version).cloned();
         let source = source.filter(|_| self.state.command_set >= CommandSet::SECOND);
@@ -120,11 +132,12 @@ impl Applier<'_> {
     }
 
     /// Moves a job from one parent to another. An empty ID means no parent.
-    fn change_parent(&mut self, key: &JobKey, status: JobStatus, old_parent: &str, new_parent: &str) {
+    fn change_parent(&mut self, key: &NamespacedKey, status: JobStatus, old_parent: &str, new_parent: &str) {
         if old_parent == new_parent {
             return;
         }
-        let entry_for = |parent: &str| (JobKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
+        let entry_for =
+            |parent: &str| (NamespacedKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
         if !old_parent.is_empty() {
             let index_entry = entry_for(old_parent);
             self.state.children.remove(&index_entry);
@@ -138,7 +151,7 @@ impl Applier<'_> {
     }
 
     /// Builds the response for a job. Its status may still change at the end of the command.
-    pub(crate) fn job_response(&self, key: &JobKey, changed: bool) -> Response {
+    pub(crate) fn job_response(&self, key: &NamespacedKey, changed: bool) -> Response {
         let job = self.state.jobs.get(key).and_then(|record| record.job.as_ref());
         Response::Job {
             index: self.index,
@@ -151,7 +164,7 @@ impl Applier<'_> {
 
     pub(crate) fn job_deregister(&mut self, command: JobDeregister) -> Response {
         let JobDeregister { namespace, id, purge, submit_time, evaluation, no_shutdown_delay } = command;
-        let key = JobKey::new(&namespace, &id);
+        let key = NamespacedKey::new(&namespace, &id);
         let Some(job) = self.state.jobs.get(&key).and_then(|record| record.job.clone()) else {
             return not_found_response("job", &id);
         };
@@ -178,7 +191,7 @@ impl Applier<'_> {
 
     /// Sets `no_shutdown_delay` on every allocation that is not client-terminal, including those that are already
     /// stopping.
-    fn skip_shutdown_delay(&mut self, key: &JobKey, force_stop: Option<bool>) {
+    fn skip_shutdown_delay(&mut self, key: &NamespacedKey, force_stop: Option<bool>) {
         let live: Vec<AllocationId> = self
             .state
             .allocations_by_job(&key.namespace, &key.id)
@@ -199,7 +212,7 @@ impl Applier<'_> {
 
     /// Removes a job with its versions, summary, submissions and scaling events. Its allocations, evaluations and
     /// deployments remain until garbage collection.
-    fn remove_job(&mut self, key: &JobKey) {
+    fn remove_job(&mut self, key: &NamespacedKey) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(job) = record.job.take() else { return };
         versions::untrack_all(record);
@@ -214,7 +227,7 @@ impl Applier<'_> {
         self.change_parent(key, job.status, &job.parent_id, "");
         if !job.parent_id.is_empty() {
             // As in Nomad, the parent keeps counting a removed child as dead.
-            self.update_child_counts(&JobKey::new(&key.namespace, &job.parent_id), None, Some(JobStatus::Dead));
+            self.update_child_counts(&NamespacedKey::new(&key.namespace, &job.parent_id), None, Some(JobStatus::Dead));
         }
         self.drop_sticky_claims(key);
         let touched = self.touch_job(key);

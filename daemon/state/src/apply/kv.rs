@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 
 use super::Applier;
 use crate::command::{KvDelete, KvSet};
@@ -25,7 +25,7 @@ impl Applier<'_> {
 
     pub(crate) fn kv_delete(&mut self, command: KvDelete) -> Result<Response, Refused> {
         let KvDelete { key, recurse, check_index } = command;
-        let keys: Vec<Text> = match (recurse, self.state.kv(&key)) {
+        let keys: Vec<SharedStr> = match (recurse, self.state.kv(&key)) {
             (true, _) if check_index.is_some() => {
                 return Err(Refused::InvalidState("a recursive delete cannot be combined with check-and-set".into()));
             }
@@ -44,7 +44,7 @@ impl Applier<'_> {
     }
 }
 
-fn check_cas_index(key: &Text, expected: Option<u64>, actual: u64) -> Result<(), Refused> {
+fn check_cas_index(key: &SharedStr, expected: Option<u64>, actual: u64) -> Result<(), Refused> {
     match expected.filter(|expected| *expected != actual) {
         Some(expected) => Err(Refused::Conflict(
             format!("check-and-set conflict: key {key:?} is at index {actual}, not {expected}").into(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Eligibility, Node, NodeEvent, NodeId, NodePool, NodeStatus, Text, Time};
+use nomadd_model::{Eligibility, Node, NodeEvent, NodeId, NodePool, NodeStatus, SharedStr, Time};
 
 use super::{Applier, jobs};
 use crate::class::computed_class;
@@ -11,7 +11,7 @@ use crate::event::{EventKind, Subject};
 use crate::response::{Refused, Response};
 use crate::table::nodes::NodeRecord;
 use crate::table::settings::NODE_IDENTITY_TTL;
-use crate::usage::{Capacity, Footprint, NodeUsage};
+use crate::usage::{Capacity, NodeUsage, ResourceFootprint};
 use crate::watch::{Table, WatchKey};
 
 /// The number of events retained per node.
@@ -32,7 +32,7 @@ impl Applier<'_> {
         node.computed_class = computed_class(&node).into();
         node.modify_index = self.index;
         if node.node_pool.is_empty() {
-            node.node_pool = Text::from("default");
+            node.node_pool = SharedStr::from("default");
         }
         match &existing {
             Some(existing) => {
@@ -92,14 +92,14 @@ impl Applier<'_> {
         let mut usage = NodeUsage::default();
         for allocation in self.state.allocations_by_node(id) {
             if self.state.holds_resources(allocation) {
-                usage.add(&Footprint::from_resources(&allocation.allocated_resources));
+                usage.add(&ResourceFootprint::from_resources(&allocation.allocated_resources));
             }
         }
         usage
     }
 
     /// Creates a node pool when its first node registers.
-    fn ensure_pool(&mut self, name: &Text) {
+    fn ensure_pool(&mut self, name: &SharedStr) {
         if self.state.node_pools.contains_key(name) {
             return;
         }

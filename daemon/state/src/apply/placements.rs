@@ -8,23 +8,23 @@ use std::sync::Arc;
 
 use nomadd_model::{
     AllocDeploymentStatus, Allocation, AllocationId, ClientStatus, DeploymentId, DesiredStatus, DesiredTransition,
-    EvaluationId, Job, NodeId, Placement, PlacementBatch, Plan, SmallMap, Text,
+    EvaluationId, Job, NodeId, Placement, PlacementBatch, Plan, SharedStr, SmallMap,
 };
 
 use super::Applier;
 use super::versions;
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::table::dense_insert_order;
-use crate::usage::Footprint;
+use crate::usage::ResourceFootprint;
 use crate::watch::WatchKey;
 
 /// A placement with its batch, group and footprint.
 pub(crate) struct PendingPlacement<'p> {
     pub(crate) batch: &'p PlacementBatch,
     pub(crate) placement: &'p Placement,
-    pub(crate) group: Text,
-    pub(crate) footprint: Arc<Footprint>,
+    pub(crate) group: SharedStr,
+    pub(crate) footprint: Arc<ResourceFootprint>,
     /// The version to place, if it is not the job's current one.
     pub(crate) baseline_job: Option<Arc<Job>>,
 }
@@ -38,7 +38,7 @@ struct DeploymentAdditions {
 
 impl Applier<'_> {
     /// Writes placements, which must be checked and sorted by ID.
-    pub(crate) fn place_all(&mut self, plan: &Plan, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) {
+    pub(crate) fn place_all(&mut self, plan: &Plan, key: &NamespacedKey, job: &Job, placed: &[&PendingPlacement<'_>]) {
         if placed.is_empty() {
             return;
         }
@@ -81,8 +81,8 @@ impl Applier<'_> {
     }
 
     /// Adds the placements to their nodes' usage. Returns the node name for each placement.
-    fn add_node_usage(&mut self, placed: &[&PendingPlacement<'_>]) -> Vec<Text> {
-        let mut names = vec![Text::default(); placed.len()];
+    fn add_node_usage(&mut self, placed: &[&PendingPlacement<'_>]) -> Vec<SharedStr> {
+        let mut names = vec![SharedStr::default(); placed.len()];
         let mut by_node: Vec<(NodeId, usize)> =
             placed.iter().enumerate().map(|(position, pending)| (pending.placement.node_id, position)).collect();
         by_node.sort_unstable();
@@ -106,7 +106,7 @@ impl Applier<'_> {
     }
 
     /// Counts the placements in the job's record, and returns the record's ID.
-    fn count_placements(&mut self, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
+    fn count_placements(&mut self, key: &NamespacedKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
         let index = self.index;
         let record = self.record_mut(key);
         let record_id = record.record_id;
@@ -150,7 +150,7 @@ impl Applier<'_> {
         job: &Job,
         pending: &PendingPlacement<'_>,
         name_buffer: &mut String,
-        node_name: Text,
+        node_name: SharedStr,
     ) -> Allocation {
         use std::fmt::Write as _;
         let PendingPlacement { batch, placement, group, .. } = pending;
@@ -171,14 +171,14 @@ impl Applier<'_> {
             alloc_modify_index: self.index,
             alloc_states: Vec::new(),
             allocated_resources: placement.resources.as_ref().unwrap_or(&batch.resources).clone(),
-            client_description: Text::default(),
+            client_description: SharedStr::default(),
             client_status: ClientStatus::Pending,
             create_index: self.index,
             create_time: nanos,
             deployment_id: placement.deployment_id,
             deployment_status: canary
                 .then(|| AllocDeploymentStatus { canary: true, ..AllocDeploymentStatus::default() }),
-            desired_description: Text::default(),
+            desired_description: SharedStr::default(),
             desired_status: DesiredStatus::Run,
             desired_transition: DesiredTransition::default(),
             eval_id: plan.eval_id,
@@ -190,7 +190,7 @@ impl Applier<'_> {
             metrics: placement.metrics.as_ref().or(batch.metrics.as_ref()).cloned(),
             modify_index: self.index,
             modify_time: nanos,
-            name: Text::from(name_buffer.as_str()),
+            name: SharedStr::from(name_buffer.as_str()),
             namespace: job.namespace.clone(),
             network_status: None,
             next_allocation: AllocationId::NONE,
@@ -207,7 +207,7 @@ impl Applier<'_> {
 
     /// Counts the placements in their deployments. The first ones start the progress deadline.
     fn add_to_deployments(&mut self, placed: &[&PendingPlacement<'_>]) {
-        let mut by_group: BTreeMap<(DeploymentId, &Text), DeploymentAdditions> = BTreeMap::new();
+        let mut by_group: BTreeMap<(DeploymentId, &SharedStr), DeploymentAdditions> = BTreeMap::new();
         for pending in placed.iter().filter(|pending| pending.placement.deployment_id.is_some()) {
             let additions = by_group.entry((pending.placement.deployment_id, &pending.group)).or_default();
             additions.count += 1;

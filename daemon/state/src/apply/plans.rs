@@ -17,9 +17,9 @@ use nomadd_model::{
 use super::Applier;
 use super::placements::PendingPlacement;
 use crate::command::{CommandSet, PlanResults};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::Response;
-use crate::usage::Footprint;
+use crate::usage::ResourceFootprint;
 
 /// Whether a plan still matches its job.
 enum PlanValidity {
@@ -35,7 +35,7 @@ enum PlanValidity {
 #[derive(Default)]
 struct NodePlan<'p> {
     placement_indexes: Vec<usize>,
-    in_place: Vec<(&'p InPlaceUpdate, Option<Footprint>)>,
+    in_place: Vec<(&'p InPlaceUpdate, Option<ResourceFootprint>)>,
     /// Allocations whose resources the plan frees.
     released: BTreeSet<AllocationId>,
 }
@@ -54,7 +54,7 @@ impl Applier<'_> {
         Response::Plans(results)
     }
 
-    fn check_plan_validity(&self, key: &JobKey, plan: &Plan) -> PlanValidity {
+    fn check_plan_validity(&self, key: &NamespacedKey, plan: &Plan) -> PlanValidity {
         let Some(record) = self.state.jobs.get(key) else { return PlanValidity::Stopped };
         if plan.snapshot_index > 0 && plan.snapshot_index < record.last_plan_index {
             return PlanValidity::Stale;
@@ -70,7 +70,7 @@ impl Applier<'_> {
     }
 
     fn apply_plan(&mut self, plan: &Plan) -> PlanResult {
-        let key = JobKey::new(&plan.namespace, &plan.job_id);
+        let key = NamespacedKey::new(&plan.namespace, &plan.job_id);
         let mut result = PlanResult { index: self.index, ..PlanResult::default() };
         let job = match self.check_plan_validity(&key, plan) {
             PlanValidity::Current(job) => Some(job),
@@ -143,7 +143,7 @@ impl Applier<'_> {
             });
             let target_job = if batch.job_version.is_some() { baseline_job.as_deref() } else { job };
             let group = target_job.and_then(|job| job.group(&batch.task_group));
-            let batch_footprint = group.map(|group| Arc::new(Footprint::for_group(&batch.resources, group)));
+            let batch_footprint = group.map(|group| Arc::new(ResourceFootprint::for_group(&batch.resources, group)));
             for placement in &batch.placements {
                 let (Some(group), Some(batch_footprint), true) = (group, &batch_footprint, placement.id.is_some())
                 else {
@@ -151,7 +151,7 @@ impl Applier<'_> {
                     continue;
                 };
                 let footprint = match &placement.resources {
-                    Some(resources) => Arc::new(Footprint::for_group(resources, group)),
+                    Some(resources) => Arc::new(ResourceFootprint::for_group(resources, group)),
                     None => batch_footprint.clone(),
                 };
                 pending.push(PendingPlacement {
@@ -182,7 +182,7 @@ impl Applier<'_> {
     /// The plan's stops of this job's allocations and its preemptions of any live ones, without duplicates.
     fn valid_stops<'p>(
         &self,
-        key: &JobKey,
+        key: &NamespacedKey,
         plan: &'p Plan,
     ) -> (BTreeMap<AllocationId, &'p AllocationStop>, BTreeMap<AllocationId, &'p AllocationPreemption>) {
         let belongs_to_job =
@@ -204,7 +204,7 @@ impl Applier<'_> {
 
     fn split_by_node<'p>(
         &self,
-        key: &JobKey,
+        key: &NamespacedKey,
         plan: &'p Plan,
         job: Option<&Job>,
         pending: &[PendingPlacement<'_>],
@@ -234,7 +234,8 @@ impl Applier<'_> {
                 continue;
             };
             if seen.insert(update.id) {
-                let footprint = update.resources.as_ref().map(|resources| Footprint::for_group(resources, group));
+                let footprint =
+                    update.resources.as_ref().map(|resources| ResourceFootprint::for_group(resources, group));
                 node_plans.entry(allocation.node_id).or_default().in_place.push((update, footprint));
             }
         }
@@ -245,7 +246,7 @@ impl Applier<'_> {
     /// stopped.
     fn stopping_with_same_name(
         &self,
-        key: &JobKey,
+        key: &NamespacedKey,
         node: NodeId,
         node_plan: &NodePlan<'_>,
         pending: &[PendingPlacement<'_>],
@@ -325,15 +326,17 @@ impl Applier<'_> {
             if let Some(allocation) = self.state.allocations.get(id)
                 && self.state.holds_resources(allocation)
             {
-                usage.subtract(&Footprint::from_resources(&allocation.allocated_resources));
+                usage.subtract(&ResourceFootprint::from_resources(&allocation.allocated_resources));
             }
         }
         for (update, footprint) in &node_plan.in_place {
             let (Some(footprint), Some(allocation)) = (footprint, self.state.allocations.get(&update.id)) else {
                 continue;
             };
-            let current_footprint = Footprint::from_resources(&allocation.allocated_resources);
-            if !self.state.holds_resources(allocation) || Footprint::same_resources(&current_footprint, footprint) {
+            let current_footprint = ResourceFootprint::from_resources(&allocation.allocated_resources);
+            if !self.state.holds_resources(allocation)
+                || ResourceFootprint::same_resources(&current_footprint, footprint)
+            {
                 continue;
             }
             usage.subtract(&current_footprint);
@@ -353,7 +356,7 @@ impl Applier<'_> {
     fn commit_plan(
         &mut self,
         plan: &Plan,
-        key: &JobKey,
+        key: &NamespacedKey,
         job: Option<&Job>,
         pending: &[PendingPlacement<'_>],
         stops: &BTreeMap<AllocationId, &AllocationStop>,

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{ScalingEvent, Text};
+use nomadd_model::{ScalingEvent, SharedStr};
 
 use super::{Applier, jobs};
 use crate::command::JobScale;
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::Response;
 use crate::watch::Table;
 
@@ -18,7 +18,7 @@ impl Applier<'_> {
     pub(crate) fn job_scale(&mut self, command: JobScale) -> Response {
         let JobScale { namespace, id, group, count, event, evaluation, enforce_index, submit_time, tracked_versions } =
             command;
-        let key = JobKey::new(&namespace, &id);
+        let key = NamespacedKey::new(&namespace, &id);
         let Some(job) = self.state.jobs.get(&key).and_then(|record| record.job.clone()) else {
             return jobs::not_found_response("job", &id);
         };
@@ -53,7 +53,7 @@ impl Applier<'_> {
         self.job_response(&key, changed)
     }
 
-    fn record_scaling_event(&mut self, key: &JobKey, group: Text, event: ScalingEvent) {
+    fn record_scaling_event(&mut self, key: &NamespacedKey, group: SharedStr, event: ScalingEvent) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let events = Arc::make_mut(record.scaling_events.entry(group).or_default());
         events.insert(0, event);

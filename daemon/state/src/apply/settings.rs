@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{JobStatus, Text};
+use nomadd_model::{JobStatus, SharedStr};
 
 use super::{Applier, jobs};
 use crate::command::{
@@ -16,7 +16,7 @@ use crate::table::by_prefix;
 use crate::table::settings::{BUILT_IN_POOLS, DEFAULT_NAMESPACE};
 use crate::watch::Table;
 
-fn in_use_response(kind: &str, id: &Text, reason: &str) -> Response {
+fn in_use_response(kind: &str, id: &SharedStr, reason: &str) -> Response {
     Response::Refused(Refused::InUse { kind: kind.into(), id: id.clone(), reason: reason.into() })
 }
 
@@ -60,7 +60,7 @@ impl Applier<'_> {
 
     pub(crate) fn namespace_upsert(&mut self, command: NamespaceUpsert) -> Response {
         for mut namespace in command.namespaces {
-            let name = Text::from(&namespace.name);
+            let name = SharedStr::from(&namespace.name);
             if name.is_empty() {
                 continue;
             }
@@ -102,7 +102,7 @@ impl Applier<'_> {
 
     pub(crate) fn node_pool_upsert(&mut self, command: NodePoolUpsert) -> Response {
         for mut pool in command.pools {
-            let name = Text::from(&pool.name);
+            let name = SharedStr::from(&pool.name);
             if name.is_empty() {
                 continue;
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_model::{Job, JobStatus, JobSummary, JobType};
 
 use super::Applier;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::table::children::child_counter_mut;
 use crate::table::jobs::JobRecord;
 
@@ -33,7 +33,7 @@ pub fn job_is_finished(job: &Job) -> bool {
 
 impl Applier<'_> {
     /// Recomputes the status, and returns whether it changed.
-    pub(crate) fn update_status(&mut self, key: &JobKey) -> bool {
+    pub(crate) fn update_status(&mut self, key: &NamespacedKey) -> bool {
         let Some(record) = self.state.jobs.get(key) else { return false };
         let Some(job) = &record.job else { return false };
         let status = compute_status(job, record);
@@ -53,14 +53,14 @@ impl Applier<'_> {
             self.state.index_job(&after);
         }
         if !parent.is_empty() {
-            let parent = JobKey { namespace: key.namespace.clone(), id: parent };
+            let parent = NamespacedKey { namespace: key.namespace.clone(), id: parent };
             self.update_child_counts(&parent, Some(old), Some(status));
         }
         true
     }
 
     /// Changes the current version of a job in place.
-    pub(crate) fn update_current_version(&mut self, key: &JobKey, change: impl FnOnce(&mut Job)) {
+    pub(crate) fn update_current_version(&mut self, key: &NamespacedKey, change: impl FnOnce(&mut Job)) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(current) = record.job.take() else { return };
         // The version list holds the same `Arc`. Release it first to avoid a copy.
@@ -77,7 +77,12 @@ impl Applier<'_> {
     }
 
     /// Updates a parent's summary when a child is added, is removed or changes status.
-    pub(crate) fn update_child_counts(&mut self, parent: &JobKey, old: Option<JobStatus>, new: Option<JobStatus>) {
+    pub(crate) fn update_child_counts(
+        &mut self,
+        parent: &NamespacedKey,
+        old: Option<JobStatus>,
+        new: Option<JobStatus>,
+    ) {
         let index = self.index;
         let Some(record) = self.existing_record_mut(parent) else { return };
         let Some(summary) = &mut record.summary else { return };

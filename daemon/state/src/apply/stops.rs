@@ -4,7 +4,7 @@ use nomadd_model::{AllocState, AllocationPreemption, AllocationStop, DesiredStat
 
 use super::Applier;
 use crate::event::{EventKind, Subject};
-use crate::usage::Footprint;
+use crate::usage::ResourceFootprint;
 
 /// The number of status changes retained per allocation. A node with a poor connection can disconnect thousands of
 /// times a year, and only the latest changes are read.
@@ -67,7 +67,7 @@ impl Applier<'_> {
     pub(crate) fn update_in_place(
         &mut self,
         update: &InPlaceUpdate,
-        footprint: Option<&Footprint>,
+        footprint: Option<&ResourceFootprint>,
         job: &Job,
         eval_id: nomadd_model::EvaluationId,
     ) {

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, ClientStatus, Evaluation, Job, JobChildrenSummary, JobSummary, TaskGroupSummary, Text};
+use nomadd_model::{
+    Allocation, ClientStatus, Evaluation, Job, JobChildrenSummary, JobSummary, SharedStr, TaskGroupSummary,
+};
 
 use super::Applier;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::Response;
 use crate::table::jobs::JobRecord;
 
@@ -74,7 +76,7 @@ pub(crate) fn count_allocation(record: &mut JobRecord, old: Option<&Allocation>,
 
 impl Applier<'_> {
     /// Copies an evaluation's queued counts to the summary.
-    pub(crate) fn update_queued_counts(&mut self, key: &JobKey, evaluation: &Evaluation) {
+    pub(crate) fn update_queued_counts(&mut self, key: &NamespacedKey, evaluation: &Evaluation) {
         if evaluation.queued_allocations.is_empty() {
             return;
         }
@@ -82,7 +84,7 @@ impl Applier<'_> {
         let Some(record) = self.state.jobs.get(key) else { return };
         let Some(summary) = &record.summary else { return };
         // The evaluation lists every group of its job, so other groups have nothing queued.
-        let queued = |group: &Text| evaluation.queued_allocations.get(group).map_or(0, |queued| (*queued).max(0));
+        let queued = |group: &SharedStr| evaluation.queued_allocations.get(group).map_or(0, |queued| (*queued).max(0));
         if summary.summary.iter().all(|(group, counts)| counts.queued == queued(group)) {
             return;
         }
@@ -97,18 +99,18 @@ impl Applier<'_> {
 
     /// Recomputes every summary from the stored allocations.
     pub(crate) fn summaries_reconcile(&mut self) -> Response {
-        let keys: Vec<JobKey> = self.state.jobs.keys().cloned().collect();
+        let keys: Vec<NamespacedKey> = self.state.jobs.keys().cloned().collect();
         for key in keys {
             self.reconcile_summary(&key);
         }
         self.ok()
     }
 
-    fn reconcile_summary(&mut self, key: &JobKey) {
+    fn reconcile_summary(&mut self, key: &NamespacedKey) {
         let Some(record) = self.state.jobs.get(key) else { return };
         let Some(job) = &record.job else { return };
         let mut summary = empty_summary(job, self.index);
-        let mut counts_by_group: BTreeMap<Text, TaskGroupSummary> = BTreeMap::new();
+        let mut counts_by_group: BTreeMap<SharedStr, TaskGroupSummary> = BTreeMap::new();
         for allocation in self.state.allocations_by_job(&key.namespace, &key.id) {
             if allocation.job_create_index == job.create_index {
                 *counter_for_status(

@@ -8,16 +8,16 @@ use nomadd_model::{VariableLock, VariableMetadata};
 use super::{Applier, jobs};
 use crate::command::{Reseal, VariableDelete, VariableLockAcquire, VariableLockRelease, VariableSet};
 use crate::event::{EventKind, Payload, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
-use crate::sealed::Sealed;
+use crate::sealed::Ciphertext;
 use crate::table::variables::StoredVariable;
 use crate::watch::{Table, WatchKey};
 
 impl Applier<'_> {
     pub(crate) fn variable_set(&mut self, command: VariableSet) -> Result<Response, Refused> {
         let VariableSet { namespace, path, items, check_index, lock_id } = command;
-        let key = JobKey { namespace, id: path };
+        let key = NamespacedKey { namespace, id: path };
         self.check_sealed(&key.namespace, Some(&items))?;
         let old = self.check_variable(&key, check_index, &lock_id)?;
         Ok(self.put_variable(key, Some(items), old.and_then(|old| old.meta.lock.clone())))
@@ -25,7 +25,7 @@ impl Applier<'_> {
 
     pub(crate) fn variable_delete(&mut self, command: VariableDelete) -> Result<Response, Refused> {
         let VariableDelete { namespace, path, check_index, lock_id } = command;
-        let key = JobKey { namespace, id: path };
+        let key = NamespacedKey { namespace, id: path };
         if let Some(old) = self.check_variable(&key, check_index, &lock_id)? {
             self.state.variables.remove(&key);
             self.state.locked_variables.remove(&key);
@@ -39,7 +39,7 @@ impl Applier<'_> {
         if lock.id.is_empty() {
             return Err(Refused::InvalidState("a lock needs an ID".into()));
         }
-        let key = JobKey { namespace, id: path };
+        let key = NamespacedKey { namespace, id: path };
         self.check_sealed(&key.namespace, items.as_ref())?;
         let old = self.check_variable(&key, None, &lock.id)?;
         Ok(self.put_variable(key, items.or_else(|| old?.items.clone()), Some(lock)))
@@ -47,7 +47,7 @@ impl Applier<'_> {
 
     pub(crate) fn variable_lock_release(&mut self, command: VariableLockRelease) -> Result<Response, Refused> {
         let VariableLockRelease { namespace, path, lock_id } = command;
-        let key = JobKey { namespace, id: path };
+        let key = NamespacedKey { namespace, id: path };
         let old =
             self.check_variable(&key, None, &lock_id)?.ok_or_else(|| jobs::not_found_error("variable", &key.id))?;
         if old.meta.lock.is_none() {
@@ -62,7 +62,7 @@ impl Applier<'_> {
         }
         let mut count = 0;
         for entry in command.variables {
-            if let Some(stored) = self.state.variables.get_mut(&JobKey::new(&entry.namespace, &entry.id))
+            if let Some(stored) = self.state.variables.get_mut(&NamespacedKey::new(&entry.namespace, &entry.id))
                 && stored.meta.modify_index == entry.modify_index
             {
                 Arc::make_mut(stored).items = Some(entry.sealed);
@@ -71,7 +71,7 @@ impl Applier<'_> {
             }
         }
         for entry in command.csi_volumes {
-            if let Some(stored) = self.state.csi_volumes.get_mut(&JobKey::new(&entry.namespace, &entry.id))
+            if let Some(stored) = self.state.csi_volumes.get_mut(&NamespacedKey::new(&entry.namespace, &entry.id))
                 && stored.volume.modify_index == entry.modify_index
             {
                 Arc::make_mut(stored).secrets = Some(entry.sealed);
@@ -92,12 +92,12 @@ impl Applier<'_> {
     }
 
     /// Checks that the namespace exists, and that the root key that encrypted `sealed` still does.
-    pub(crate) fn check_sealed(&self, namespace: &str, sealed: Option<&Sealed>) -> Result<(), Refused> {
+    pub(crate) fn check_sealed(&self, namespace: &str, sealed: Option<&Ciphertext>) -> Result<(), Refused> {
         self.state.namespace(namespace).ok_or_else(|| jobs::not_found_error("namespace", namespace))?;
         sealed.map_or(Ok(()), |sealed| self.check_root_key(sealed))
     }
 
-    pub(crate) fn check_root_key(&self, sealed: &Sealed) -> Result<(), Refused> {
+    pub(crate) fn check_root_key(&self, sealed: &Ciphertext) -> Result<(), Refused> {
         let id = sealed.key_id;
         self.state.root_key(id).map(drop).ok_or_else(|| jobs::not_found_error("root key", &id.to_string()))
     }
@@ -105,7 +105,7 @@ impl Applier<'_> {
     /// Returns the current variable, unless its lock or its index forbids the change.
     fn check_variable(
         &self,
-        key: &JobKey,
+        key: &NamespacedKey,
         check_index: Option<u64>,
         lock_id: &str,
     ) -> Result<Option<Arc<StoredVariable>>, Refused> {
@@ -122,7 +122,7 @@ impl Applier<'_> {
         }
     }
 
-    fn put_variable(&mut self, key: JobKey, items: Option<Sealed>, lock: Option<VariableLock>) -> Response {
+    fn put_variable(&mut self, key: NamespacedKey, items: Option<Ciphertext>, lock: Option<VariableLock>) -> Response {
         let now = self.now.unix_nanos();
         let old = self.state.variables.get(&key).map(|old| &old.meta);
         let meta = VariableMetadata {
@@ -143,7 +143,7 @@ impl Applier<'_> {
         Response::Variable(Box::new(meta))
     }
 
-    fn variable_changed(&mut self, key: JobKey, meta: &VariableMetadata, deleted: bool) {
+    fn variable_changed(&mut self, key: NamespacedKey, meta: &VariableMetadata, deleted: bool) {
         // The ID of a lock is its holder's credential, so events leave the lock out.
         let meta = Arc::new(VariableMetadata { lock: None, ..meta.clone() });
         self.mark_changed(Table::Variables, WatchKey::Variable(key.clone()));

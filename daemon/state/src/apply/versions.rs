@@ -7,7 +7,7 @@ use nomadd_model::Job;
 use super::Applier;
 use crate::command::{JobStability, JobVersionTagSet};
 use crate::event::{EventKind, Subject};
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::table::jobs::JobRecord;
 
@@ -84,7 +84,7 @@ pub(crate) fn unpin(record: &mut JobRecord, create_index: u64, version: u64) {
 
 impl Applier<'_> {
     pub(crate) fn job_stability(&mut self, command: &JobStability) -> Response {
-        let key = JobKey::new(&command.namespace, &command.id);
+        let key = NamespacedKey::new(&command.namespace, &command.id);
         if self.set_stable(&key, None, command.version, command.stable) {
             self.emit_event(EventKind::JobRegistered, Subject::Job(key));
             return self.ok();
@@ -93,7 +93,13 @@ impl Applier<'_> {
     }
 
     /// Sets the stability of a tracked version, and returns whether the version exists.
-    pub(crate) fn set_stable(&mut self, key: &JobKey, create_index: Option<u64>, version: u64, stable: bool) -> bool {
+    pub(crate) fn set_stable(
+        &mut self,
+        key: &NamespacedKey,
+        create_index: Option<u64>,
+        version: u64,
+        stable: bool,
+    ) -> bool {
         self.update_version(
             key,
             |job| job.version == version && create_index.is_none_or(|index| index == job.create_index),
@@ -103,7 +109,7 @@ impl Applier<'_> {
 
     pub(crate) fn job_version_tag(&mut self, command: JobVersionTagSet) -> Response {
         let JobVersionTagSet { namespace, id, version, tag, name } = command;
-        let key = JobKey::new(&namespace, &id);
+        let key = NamespacedKey::new(&namespace, &id);
         let Some(record) = self.state.jobs.get(&key) else {
             return Response::Refused(Refused::NotFound { kind: "job".into(), id });
         };
@@ -141,7 +147,7 @@ impl Applier<'_> {
     /// Modifies a tracked version, and returns whether it exists.
     fn update_version(
         &mut self,
-        key: &JobKey,
+        key: &NamespacedKey,
         predicate: impl Fn(&Job) -> bool,
         change: impl FnOnce(&mut Job),
     ) -> bool {

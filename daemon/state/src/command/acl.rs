@@ -1,7 +1,8 @@
 //! Commands about ACLs. The leader validates them and checks uniqueness, so replication can write any consistent set.
 
 use nomadd_model::{
-    AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, Redacted, Text, api_struct,
+    AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, Redacted, SharedStr,
+    api_struct,
 };
 
 api_struct! {
@@ -17,12 +18,12 @@ api_struct! {
 
     /// Removes ACL objects. Removing a missing one succeeds.
     pub struct AclDelete {
-        pub policies: Vec<Text> = "Policies",
+        pub policies: Vec<SharedStr> = "Policies",
         pub roles: Vec<ObjectId> = "Roles",
         /// By accessor.
-        pub tokens: Vec<Text> = "Tokens",
+        pub tokens: Vec<SharedStr> = "Tokens",
         /// Their binding rules are removed with them.
-        pub auth_methods: Vec<Text> = "AuthMethods",
+        pub auth_methods: Vec<SharedStr> = "AuthMethods",
         pub binding_rules: Vec<ObjectId> = "BindingRules",
         /// By secret.
         pub one_time_tokens: Vec<Redacted<String>> = "OneTimeTokens",

@@ -2,7 +2,7 @@
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, AllocationId, ClientStatus, DesiredTransition, Evaluation, Plan,
-    ServiceInstance, SmallMap, TaskState, Text, Time, api_struct,
+    ServiceInstance, SharedStr, SmallMap, TaskState, Time, api_struct,
 };
 
 api_struct! {
@@ -10,9 +10,9 @@ api_struct! {
     pub struct AllocationClientUpdate {
         pub id: AllocationId = "ID",
         pub client_status: ClientStatus = "ClientStatus",
-        pub client_description: Text = "ClientDescription",
+        pub client_description: SharedStr = "ClientDescription",
         /// The states of all tasks. Empty means unchanged.
-        pub task_states: SmallMap<Text, TaskState> = "TaskStates",
+        pub task_states: SmallMap<SharedStr, TaskState> = "TaskStates",
         /// The health that the client determined. Absent means unchanged.
         pub deployment_status: Option<AllocDeploymentStatus> = "DeploymentStatus",
         /// Absent means unchanged.
@@ -23,7 +23,7 @@ api_struct! {
         /// disables this check.
         pub sequence: u64 = "Number",
         /// All service instances of the allocation; if absent, they stay as they are.
-        pub services: Option<Vec<ServiceInstance>> = "Services" [omit],
+        pub services: Option<Vec<ServiceInstance>> = "Services" [omit_empty],
     }
 
     /// Allocation updates from clients. Unknown allocations are ignored.

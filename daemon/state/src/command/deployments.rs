@@ -1,6 +1,6 @@
 //! Commands about deployments.
 
-use nomadd_model::{AllocationId, DeploymentId, DeploymentStatusUpdate, Evaluation, Text, api_struct};
+use nomadd_model::{AllocationId, DeploymentId, DeploymentStatusUpdate, Evaluation, SharedStr, api_struct};
 
 use super::jobs::JobRegister;
 
@@ -16,7 +16,7 @@ api_struct! {
     /// Promotes the canaries of the named groups, or of all when none is named.
     pub struct DeploymentPromote {
         pub id: DeploymentId = "ID",
-        pub groups: Vec<Text> = "Groups",
+        pub groups: Vec<SharedStr> = "Groups",
         pub evaluation: Option<Evaluation> = "Evaluation",
     }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use nomadd_model::spec::JobVersionTag;
-use nomadd_model::{Evaluation, Job, JobSubmission, ScalingEvent, Text, api_struct};
+use nomadd_model::{Evaluation, Job, JobSubmission, ScalingEvent, SharedStr, api_struct};
 
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 
 api_struct! {
     /// Registers a new job or a new version. An unchanged specification creates no version.
@@ -23,8 +23,8 @@ api_struct! {
 
     /// Stops a job, or removes it.
     pub struct JobDeregister {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
         pub purge: bool = "Purge",
         pub submit_time: i64 = "SubmitTime",
         pub evaluation: Option<Evaluation> = "Evaluation",
@@ -34,7 +34,7 @@ api_struct! {
 
     /// A job to delete, unless it has changed.
     pub struct JobDeletion {
-        pub key: JobKey = "Key",
+        pub key: NamespacedKey = "Key",
         /// The modify index at which it was found dead.
         pub modify_index: u64 = "ModifyIndex",
     }
@@ -46,26 +46,26 @@ api_struct! {
 
     /// Marks a version as stable or not.
     pub struct JobStability {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
         pub version: u64 = "Version",
         pub stable: bool = "Stable",
     }
 
     /// Tags a version with `tag`, or removes the tag called `name`.
     pub struct JobVersionTagSet {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
         pub version: u64 = "Version",
         pub tag: Option<JobVersionTag> = "Tag",
-        pub name: Text = "Name",
+        pub name: SharedStr = "Name",
     }
 
     /// Changes a group's count, which creates a version, or only records a scaling event.
     pub struct JobScale {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
-        pub group: Text = "Group",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
+        pub group: SharedStr = "Group",
         pub count: Option<i64> = "Count",
         pub event: ScalingEvent = "Event",
         pub evaluation: Option<Evaluation> = "Evaluation",

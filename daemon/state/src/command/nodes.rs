@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    DrainMetadata, DrainStrategy, Eligibility, Evaluation, Node, NodeEvent, NodeId, NodeStatus, SecretId, Text,
+    DrainMetadata, DrainStrategy, Eligibility, Evaluation, Node, NodeEvent, NodeId, NodeStatus, SecretId, SharedStr,
     api_struct,
 };
 
@@ -27,7 +27,7 @@ api_struct! {
     pub struct NodeStatusSet {
         pub id: NodeId = "ID",
         pub status: NodeStatus = "Status",
-        pub description: Text = "Description",
+        pub description: SharedStr = "Description",
         pub event: Option<NodeEvent> = "Event",
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }

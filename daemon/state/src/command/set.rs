@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use nomadd_model::{Job, TaskEventKind, Text, api_struct};
+use nomadd_model::{Job, SharedStr, TaskEventKind, api_struct};
 
 use super::{AllocationClientUpdate, Command, DeploymentAllocHealth, DeploymentStatusSet};
 
@@ -49,7 +49,7 @@ api_struct! {
 
     /// Stores a note in a field that the previous release lacks, to test rolling upgrades.
     pub struct Rehearsal {
-        pub note: Text = "Note",
+        pub note: SharedStr = "Note",
     }
 }
 

@@ -1,6 +1,6 @@
 //! Commands for cluster-wide settings: the scheduler, namespaces, node pools, root keys and the cluster ID.
 
-use nomadd_model::{AutopilotConfiguration, KeyId, Namespace, NodePool, SchedulerConfiguration, Text, api_struct};
+use nomadd_model::{AutopilotConfiguration, KeyId, Namespace, NodePool, SchedulerConfiguration, SharedStr, api_struct};
 
 use crate::root_key::RootKey;
 
@@ -25,7 +25,7 @@ api_struct! {
 
     /// Removes namespaces; all or none.
     pub struct NamespaceDelete {
-        pub names: Vec<Text> = "Names",
+        pub names: Vec<SharedStr> = "Names",
     }
 
     /// Writes node pools.
@@ -35,7 +35,7 @@ api_struct! {
 
     /// Removes node pools; all or none.
     pub struct NodePoolDelete {
-        pub names: Vec<Text> = "Names",
+        pub names: Vec<SharedStr> = "Names",
     }
 
     /// Writes a root key. One that is active makes the other active ones inactive.
@@ -50,7 +50,7 @@ api_struct! {
 
     /// Sets the cluster ID. Later attempts are ignored.
     pub struct ClusterIdSet {
-        pub id: Text = "ID",
+        pub id: SharedStr = "ID",
         pub create_time: i64 = "CreateTime",
     }
 }

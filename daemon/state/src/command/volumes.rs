@@ -1,8 +1,8 @@
 //! Commands about CSI volumes, dynamic host volumes, and the claims on them.
 
-use nomadd_model::{AllocationId, CSIVolume, HostVolume, Text, api_struct, string_enum};
+use nomadd_model::{AllocationId, CSIVolume, HostVolume, SharedStr, api_struct, string_enum};
 
-use crate::sealed::Sealed;
+use crate::sealed::Ciphertext;
 
 string_enum! {
     /// Progress in the release of a CSI claim.
@@ -27,30 +27,30 @@ api_struct! {
     pub struct CsiVolumeUpsert {
         /// Its `secrets` must be empty, since commands are stored in the log.
         pub volume: CSIVolume = "Volume",
-        pub secrets: Option<Sealed> = "Secrets",
+        pub secrets: Option<Ciphertext> = "Secrets",
         /// The modify index that the volume must have; 0 means that it must not exist.
         pub check_index: Option<u64> = "CheckIndex",
     }
 
     /// Marks an unclaimed volume so that it accepts no claims while its plugin deletes it, or removes that mark.
     pub struct CsiVolumeDeleting {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
         pub deleting: bool = "Deleting",
     }
 
     /// Removes a volume from the state.
     pub struct CsiVolumeDeregister {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
         /// Drops the claims of terminal allocations.
         pub force: bool = "Force",
     }
 
     /// Claims a volume for an allocation. Repeating it changes nothing.
     pub struct CsiClaimTake {
-        pub namespace: Text = "Namespace",
-        pub volume_id: Text = "VolumeID",
+        pub namespace: SharedStr = "Namespace",
+        pub volume_id: SharedStr = "VolumeID",
         pub alloc_id: AllocationId = "AllocID",
         /// Empty modes default to the first matching capability of the volume.
         pub access_mode: String = "AccessMode",
@@ -60,13 +60,13 @@ api_struct! {
 
     /// Records a step in the release of a claim. It succeeds if the claim is already gone.
     pub struct CsiClaimRelease {
-        pub namespace: Text = "Namespace",
-        pub volume_id: Text = "VolumeID",
+        pub namespace: SharedStr = "Namespace",
+        pub volume_id: SharedStr = "VolumeID",
         pub alloc_id: AllocationId = "AllocID",
         /// The create index of the claim, so that a late step cannot release a newer claim of the same allocation.
         pub claim_index: Option<u64> = "ClaimIndex",
         pub step: ReleaseStep = "Step",
-        pub error: Text = "Error",
+        pub error: SharedStr = "Error",
     }
 
     /// Registers a dynamic host volume or updates it.
@@ -77,20 +77,20 @@ api_struct! {
 
     /// Marks an unused host volume so that nothing is placed on it while its plugin deletes it, or removes that mark.
     pub struct HostVolumeDeleting {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
         pub deleting: bool = "Deleting",
     }
 
     /// Removes an unused host volume and its sticky claims.
     pub struct HostVolumeDelete {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
     }
 
     /// Unbinds a group from a sticky host volume.
     pub struct StickyClaimDelete {
-        pub namespace: Text = "Namespace",
-        pub id: Text = "ID",
+        pub namespace: SharedStr = "Namespace",
+        pub id: SharedStr = "ID",
     }
 }

@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use nomadd_model::{Evaluation, EvaluationStatus, Job, Text};
+use nomadd_model::{Evaluation, EvaluationStatus, Job, SharedStr};
 
 use super::has_dependencies;
 use crate::apply::job_is_finished;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::response::Refused;
 use crate::state::State;
 
 /// The names of the other jobs that a job depends on.
-fn targets(job: &Job) -> BTreeSet<&Text> {
+fn targets(job: &Job) -> BTreeSet<&SharedStr> {
     if !has_dependencies(job) {
         return BTreeSet::new();
     }
-    let groups: BTreeSet<&Text> = job.task_groups.iter().map(|group| &group.name).collect();
+    let groups: BTreeSet<&SharedStr> = job.task_groups.iter().map(|group| &group.name).collect();
     let group_dependencies =
         job.task_groups.iter().flat_map(|group| &group.depends_on).map(|dependency| &dependency.name);
     let job_dependencies = job.depends_on.iter().map(|dependency| &dependency.name);
@@ -25,29 +25,29 @@ fn targets(job: &Job) -> BTreeSet<&Text> {
 
 /// The entries of a job in the index of dependents: each job that it depends on, paired with the job itself. A finished job has none,
 /// so thousands of finished children cost nothing when their dependency changes.
-pub(crate) fn edges(job: &Job) -> Vec<(JobKey, JobKey)> {
+pub(crate) fn edges(job: &Job) -> Vec<(NamespacedKey, NamespacedKey)> {
     if job_is_finished(job) {
         return Vec::new();
     }
-    let edge = |target| (JobKey::new(&job.namespace, target), JobKey::new(&job.namespace, &job.id));
+    let edge = |target| (NamespacedKey::new(&job.namespace, target), NamespacedKey::new(&job.namespace, &job.id));
     targets(job).into_iter().map(edge).collect()
 }
 
 impl State {
     /// The unfinished jobs that depend on a job.
-    pub(crate) fn dependents<'a>(&'a self, key: &'a JobKey) -> impl Iterator<Item = &'a JobKey> {
-        let from = (key.clone(), JobKey::default());
-        let edges = self.dependents.range::<_, (JobKey, JobKey)>(from..);
+    pub(crate) fn dependents<'a>(&'a self, key: &'a NamespacedKey) -> impl Iterator<Item = &'a NamespacedKey> {
+        let from = (key.clone(), NamespacedKey::default());
+        let edges = self.dependents.range::<_, (NamespacedKey, NamespacedKey)>(from..);
         edges.take_while(move |(target, _)| target == key).map(|(_, dependent)| dependent)
     }
 
     /// Whether an unfinished job depends on the outcome of this one, so that garbage collection must keep it.
     pub fn is_depended_on(&self, job: &Job) -> bool {
-        !job.stop && self.dependents(&JobKey::new(&job.namespace, &job.id)).next().is_some()
+        !job.stop && self.dependents(&NamespacedKey::new(&job.namespace, &job.id)).next().is_some()
     }
 
     /// The groups of a job's current version that never ran because a dependency failed.
-    pub fn failed_groups(&self, namespace: &str, id: &str) -> &[Text] {
+    pub fn failed_groups(&self, namespace: &str, id: &str) -> &[SharedStr] {
         self.job_record(namespace, id).map_or(&[], |record| &record.failed_groups)
     }
 
@@ -67,7 +67,7 @@ impl State {
             return None;
         }
         // A breadth-first search finds the shortest cycle. Each name maps to the job through which it was reached.
-        let mut reached_from: BTreeMap<&Text, &Text> = BTreeMap::new();
+        let mut reached_from: BTreeMap<&SharedStr, &SharedStr> = BTreeMap::new();
         let mut queue = VecDeque::from([job]);
         while let Some(from) = queue.pop_front() {
             for target in targets(from) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
     Allocation, ClientStatus, DependencyCondition, DependencyState, DesiredStatus, Job, JobType,
-    MAX_RUN_DURATION_EXCEEDED, NodeId, Text,
+    MAX_RUN_DURATION_EXCEEDED, NodeId, SharedStr,
 };
 
 use crate::outcome::{has_completed, has_successor, is_terminal};
@@ -58,8 +58,8 @@ enum Instance {
 
 impl Progress {
     /// The progress of every group of a job.
-    pub(super) fn by_group(state: &State, job: &Job) -> BTreeMap<Text, Self> {
-        let mut groups: BTreeMap<&Text, Instances> = BTreeMap::new();
+    pub(super) fn by_group(state: &State, job: &Job) -> BTreeMap<SharedStr, Self> {
+        let mut groups: BTreeMap<&SharedStr, Instances> = BTreeMap::new();
         let allocations = state.allocations_by_job(&job.namespace, &job.id);
         for allocation in allocations.filter(|found| found.job_create_index == job.create_index) {
             groups.entry(&allocation.task_group).or_default().add(state, job, allocation);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, Text};
+use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, SharedStr};
 use serde::Serialize;
 
 use super::Topic;
@@ -42,7 +42,7 @@ impl AclObject {
         }
     }
 
-    pub(crate) fn key(&self) -> Text {
+    pub(crate) fn key(&self) -> SharedStr {
         match self {
             Self::Policy(policy) => policy.name.clone(),
             Self::Role(role) => role.id.to_string().into(),

@@ -7,7 +7,7 @@ use std::thread::ScopedJoinHandle;
 
 use nomadd_model::{
     AllocatedResources, Allocation, AllocationId, AllocationMetric, Deployment, Evaluation, EvaluationStatus, NodeId,
-    Text,
+    SharedStr,
 };
 
 use super::frame::{FrameKind, FrameReader, SnapshotError};
@@ -15,13 +15,13 @@ use super::value::{FrameBatch, FrameValue, decode};
 use super::{HEADER_MARKER, Header, StoredJob, StoredNode, StoredServiceName, Trailer};
 use crate::apply::{is_live, pin};
 use crate::command::CommandSet;
-use crate::key::{JobKey, JobKeyRef};
+use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::state::State;
 use crate::table::dense_insert_order;
 use crate::table::host_volumes::sticky_key;
 use crate::table::jobs::{JobRecord, VersionPin};
 use crate::table::nodes::NodeRecord;
-use crate::usage::{Capacity, Footprint, NodeUsage};
+use crate::usage::{Capacity, NodeUsage, ResourceFootprint};
 use crate::watch::Table;
 
 /// The number of decoder threads is capped, because each retains its own allocator arena.
@@ -77,15 +77,15 @@ fn join_thread<T>(thread: ScopedJoinHandle<'_, T>) -> T {
 struct StateBuilder {
     state: State,
     /// The job whose allocations follow.
-    job: Option<(JobKey, JobRecord)>,
+    job: Option<(NamespacedKey, JobRecord)>,
     /// The allocations of that job.
     job_allocations: Vec<Arc<Allocation>>,
     /// All allocations so far. They are inserted together in key order, because inserting them one by one would miss
     /// the CPU cache every time.
     all_allocations: Vec<(AllocationId, Arc<Allocation>)>,
     /// Each allocation's node, and its footprint if it still holds resources.
-    node_allocations: Vec<(NodeId, AllocationId, Option<Arc<Footprint>>)>,
-    resources: Vec<(Arc<AllocatedResources>, Arc<Footprint>)>,
+    node_allocations: Vec<(NodeId, AllocationId, Option<Arc<ResourceFootprint>>)>,
+    resources: Vec<(Arc<AllocatedResources>, Arc<ResourceFootprint>)>,
     metrics: Vec<Arc<AllocationMetric>>,
 }
 
@@ -142,10 +142,10 @@ impl StateBuilder {
         }
         match value {
             FrameValue::Namespace(namespace) => {
-                self.state.namespaces.insert(Text::from(&namespace.name), Arc::new(namespace));
+                self.state.namespaces.insert(SharedStr::from(&namespace.name), Arc::new(namespace));
             }
             FrameValue::NodePool(pool) => {
-                self.state.node_pools.insert(Text::from(&pool.name), Arc::new(pool));
+                self.state.node_pools.insert(SharedStr::from(&pool.name), Arc::new(pool));
             }
             FrameValue::RootKey(key) => {
                 self.state.root_keys.insert(key.meta.key_id, Arc::new(key));
@@ -161,7 +161,7 @@ impl StateBuilder {
             }
             FrameValue::Job(job) => self.start_job(job),
             FrameValue::Resources(resources) => {
-                let footprint = Arc::new(Footprint::from_resources(&resources));
+                let footprint = Arc::new(ResourceFootprint::from_resources(&resources));
                 self.resources.push((Arc::new(resources), footprint));
             }
             FrameValue::Metrics(metrics) => self.metrics.push(Arc::new(metrics)),
@@ -175,7 +175,7 @@ impl StateBuilder {
                 *self.state.services.names.get_mut(&key).ok_or("a service has no instances")? = index;
             }
             FrameValue::Variable(variable) => {
-                let key = JobKey::new(&variable.meta.namespace, &variable.meta.path);
+                let key = NamespacedKey::new(&variable.meta.namespace, &variable.meta.path);
                 if variable.meta.lock.is_some() {
                     self.state.locked_variables.insert(key.clone());
                 }
@@ -241,7 +241,7 @@ impl StateBuilder {
         if let Some(job) = &record.job
             && !job.parent_id.is_empty()
         {
-            let parent = JobKey { namespace: key.namespace.clone(), id: job.parent_id.clone() };
+            let parent = NamespacedKey { namespace: key.namespace.clone(), id: job.parent_id.clone() };
             self.state.children.insert((parent, key.clone()));
         }
         record.job.iter().for_each(|job| self.state.index_job(job));
@@ -378,7 +378,7 @@ impl StateBuilder {
     }
 
     fn record_mut(&mut self, namespace: &str, id: &str) -> Result<&mut JobRecord, &'static str> {
-        let record = self.state.jobs.get_mut(&JobKeyRef(namespace, id)).ok_or("a referenced job is missing")?;
+        let record = self.state.jobs.get_mut(&NamespacedKeyRef(namespace, id)).ok_or("a referenced job is missing")?;
         Ok(Arc::make_mut(record))
     }
 

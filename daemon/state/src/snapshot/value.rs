@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_model::{
     AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, AllocatedResources, Allocation, AllocationMetric,
-    Deployment, Evaluation, Namespace, NodePool, OneTimeToken, ServiceInstance, TaskGroupHostVolumeClaim, Text,
+    Deployment, Evaluation, Namespace, NodePool, OneTimeToken, ServiceInstance, SharedStr, TaskGroupHostVolumeClaim,
 };
 use serde::de::DeserializeOwned;
 
@@ -126,7 +126,7 @@ fn decode_value(
 
 /// Interns strings that many allocations share.
 #[derive(Default)]
-struct Interner(Vec<Text>);
+struct Interner(Vec<SharedStr>);
 
 impl Interner {
     /// Bounds the linear search that each allocation performs.
@@ -145,9 +145,9 @@ impl Interner {
         allocation.task_states.replace_keys(|name| self.intern(name));
     }
 
-    fn intern(&mut self, text: &Text) -> Text {
+    fn intern(&mut self, text: &SharedStr) -> SharedStr {
         if text.is_empty() {
-            return Text::default();
+            return SharedStr::default();
         }
         if let Some(interned) = self.0.iter().find(|interned| *interned == text) {
             return interned.clone();

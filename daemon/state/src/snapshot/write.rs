@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::frame::{FrameKind, FrameWriter, SnapshotError};
 use super::{HEADER_MARKER, Header, StoredAllocation, StoredJob, StoredNode, StoredServiceName, Trailer};
 use crate::command::CommandSet;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::state::State;
 use crate::table::acl::AclTables;
 use crate::table::jobs::JobRecord;
@@ -125,7 +125,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     frames.finish()
 }
 
-fn stored_job(key: &JobKey, record: &JobRecord) -> StoredJob {
+fn stored_job(key: &NamespacedKey, record: &JobRecord) -> StoredJob {
     StoredJob {
         key: key.clone(),
         record_id: record.record_id,
@@ -143,7 +143,7 @@ fn stored_job(key: &JobKey, record: &JobRecord) -> StoredJob {
     }
 }
 
-fn write_allocations(state: &State, key: &JobKey, frames: &mut FrameWriter<'_>) -> Result<(), SnapshotError> {
+fn write_allocations(state: &State, key: &NamespacedKey, frames: &mut FrameWriter<'_>) -> Result<(), SnapshotError> {
     let (mut resources, mut metrics) = (BTreeMap::new(), BTreeMap::new());
     for allocation in state.allocations_by_job(&key.namespace, &key.id) {
         let mut stored = StoredAllocation {

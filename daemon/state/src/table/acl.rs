@@ -3,29 +3,29 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, Text};
+use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, SharedStr};
 
 use crate::state::State;
 
 /// The ACL tables. Some keys are secrets, so this has no `Debug`.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct AclTables {
-    pub(crate) policies: OrdMap<Text, Arc<AclPolicy>>,
+    pub(crate) policies: OrdMap<SharedStr, Arc<AclPolicy>>,
     pub(crate) roles: OrdMap<ObjectId, Arc<AclRole>>,
     /// By accessor.
-    pub(crate) tokens: OrdMap<Text, Arc<AclToken>>,
+    pub(crate) tokens: OrdMap<SharedStr, Arc<AclToken>>,
     /// The secret and the accessor of each token.
-    pub(crate) secrets: OrdSet<(Text, Text)>,
-    pub(crate) auth_methods: OrdMap<Text, Arc<AclAuthMethod>>,
+    pub(crate) secrets: OrdSet<(SharedStr, SharedStr)>,
+    pub(crate) auth_methods: OrdMap<SharedStr, Arc<AclAuthMethod>>,
     pub(crate) binding_rules: OrdMap<ObjectId, Arc<AclBindingRule>>,
     /// By secret.
-    pub(crate) one_time_tokens: OrdMap<Text, Arc<OneTimeToken>>,
+    pub(crate) one_time_tokens: OrdMap<SharedStr, Arc<OneTimeToken>>,
     /// The index of the last bootstrap; 0 if there was none.
     pub(crate) bootstrap_index: u64,
 }
 
 /// The entry of a token in the index by secret.
-pub(crate) fn secret_key(token: &AclToken) -> (Text, Text) {
+pub(crate) fn secret_key(token: &AclToken) -> (SharedStr, SharedStr) {
     (token.secret_id.0.as_str().into(), token.accessor_id.clone())
 }
 
@@ -36,7 +36,7 @@ impl AclTables {
         self.tokens.insert(token.accessor_id.clone(), Arc::new(token));
     }
 
-    pub(crate) fn remove_token(&mut self, accessor: &Text) -> Option<Arc<AclToken>> {
+    pub(crate) fn remove_token(&mut self, accessor: &SharedStr) -> Option<Arc<AclToken>> {
         let token = self.tokens.remove(accessor)?;
         self.secrets.remove(&secret_key(&token));
         Some(token)
@@ -74,8 +74,8 @@ impl State {
     }
     /// The token with a secret, even if it has expired. The empty secret finds none.
     pub fn acl_token_by_secret(&self, secret: &str) -> Option<&Arc<AclToken>> {
-        let from = (Text::from(secret), Text::default());
-        let (found, accessor) = self.acl.secrets.range::<_, (Text, Text)>(from..).next()?;
+        let from = (SharedStr::from(secret), SharedStr::default());
+        let (found, accessor) = self.acl.secrets.range::<_, (SharedStr, SharedStr)>(from..).next()?;
         self.acl.tokens.get(accessor).filter(|_| *found == *secret && !secret.is_empty())
     }
     /// All tokens by accessor.

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Job, JobChildrenSummary, JobStatus, Text, Time};
+use nomadd_model::{Job, JobChildrenSummary, JobStatus, SharedStr, Time};
 
 use super::jobs::JobRecord;
-use crate::key::JobKey;
+use crate::key::NamespacedKey;
 use crate::state::State;
 
 /// A parent, an idempotency token, and the ID of the child that has it.
-pub(crate) type DispatchTokenKey = (JobKey, Text, Text);
+pub(crate) type DispatchTokenKey = (NamespacedKey, SharedStr, SharedStr);
 
 /// Whether a job only creates children and has no allocations of its own.
 pub fn is_parent(job: &Job) -> bool {
@@ -29,17 +29,21 @@ pub(crate) fn has_active_schedule(job: &Job) -> bool {
 /// The entry of a job in the index of idempotency tokens.
 pub(crate) fn dispatch_token_key(job: &Job) -> Option<DispatchTokenKey> {
     (!job.parent_id.is_empty() && !job.dispatch_idempotency_token.is_empty()).then(|| {
-        (JobKey::new(&job.namespace, &job.parent_id), job.dispatch_idempotency_token.as_str().into(), job.id.clone())
+        (
+            NamespacedKey::new(&job.namespace, &job.parent_id),
+            job.dispatch_idempotency_token.as_str().into(),
+            job.id.clone(),
+        )
     })
 }
 
 impl State {
     /// The jobs that a periodic or parameterized job has launched, by id.
     pub fn children(&self, namespace: &str, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
-        let parent = JobKey { namespace: namespace.into(), id: parent.into() };
-        let from = (parent.clone(), JobKey::default());
+        let parent = NamespacedKey { namespace: namespace.into(), id: parent.into() };
+        let from = (parent.clone(), NamespacedKey::default());
         self.children
-            .range::<_, (JobKey, JobKey)>(from..)
+            .range::<_, (NamespacedKey, NamespacedKey)>(from..)
             .take_while(move |(child_parent, _)| *child_parent == parent)
             .filter_map(|(_, child)| self.jobs.get(child)?.job.as_ref())
     }
@@ -50,7 +54,7 @@ impl State {
             return None;
         }
         let from: DispatchTokenKey =
-            (JobKey { namespace: namespace.into(), id: parent.into() }, token.into(), Text::default());
+            (NamespacedKey { namespace: namespace.into(), id: parent.into() }, token.into(), SharedStr::default());
         let (found_parent, found_token, child) = self.dispatch_tokens.range::<_, DispatchTokenKey>(from..).next()?;
         self.job(namespace, child)
             .filter(|_| found_parent.namespace == *namespace && found_parent.id == *parent && *found_token == *token)
@@ -74,7 +78,7 @@ impl State {
     }
 
     /// Counts the stored children of a job.
-    pub(crate) fn count_children(&self, key: &JobKey) -> JobChildrenSummary {
+    pub(crate) fn count_children(&self, key: &NamespacedKey) -> JobChildrenSummary {
         let mut counts = JobChildrenSummary::default();
         for child in self.children(&key.namespace, &key.id) {
             *child_counter_mut(&mut counts, child.status) += 1;

@@ -6,9 +6,9 @@ use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, api_struct};
 
 use super::by_prefix;
 use crate::claim::StoredClaim;
-use crate::key::{JobKey, JobKeyRef};
+use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::response::Refused;
-use crate::sealed::Sealed;
+use crate::sealed::Ciphertext;
 use crate::state::State;
 
 api_struct! {
@@ -16,7 +16,7 @@ api_struct! {
     pub struct StoredCsiVolume {
         /// The specification, without secrets and without anything that is computed.
         pub volume: CSIVolume = "Volume",
-        pub secrets: Option<Sealed> = "Secrets",
+        pub secrets: Option<Ciphertext> = "Secrets",
         /// Its plugin is deleting it, so it accepts no claim.
         pub deleting: bool = "Deleting",
         /// The oldest comes first.
@@ -25,15 +25,15 @@ api_struct! {
 }
 
 impl StoredCsiVolume {
-    pub(crate) fn key(&self) -> JobKey {
-        JobKey { namespace: (&self.volume.namespace).into(), id: (&self.volume.id).into() }
+    pub(crate) fn key(&self) -> NamespacedKey {
+        NamespacedKey { namespace: (&self.volume.namespace).into(), id: (&self.volume.id).into() }
     }
 }
 
 impl State {
     /// A CSI volume.
     pub fn csi_volume(&self, namespace: &str, id: &str) -> Option<&Arc<StoredCsiVolume>> {
-        self.csi_volumes.get(&JobKeyRef(namespace, id))
+        self.csi_volumes.get(&NamespacedKeyRef(namespace, id))
     }
     /// All CSI volumes by namespace and ID.
     pub fn csi_volumes(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredCsiVolume>> {
@@ -49,7 +49,7 @@ impl State {
     }
     /// The CSI volumes that are claimed from a node.
     pub fn csi_volumes_on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
-        let from_node = self.csi_volumes_by_node.range((node, JobKey::default())..);
+        let from_node = self.csi_volumes_by_node.range((node, NamespacedKey::default())..);
         from_node
             .take_while(move |(entry_node, _)| *entry_node == node)
             .filter_map(|(_, key)| self.csi_volumes.get(key))

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use nomadd_model::spec::VolumeRequest;
-use nomadd_model::{Allocation, HostVolume, NodeId, TaskGroupHostVolumeClaim, Text, api_struct};
+use nomadd_model::{Allocation, HostVolume, NodeId, SharedStr, TaskGroupHostVolumeClaim, api_struct};
 
-use crate::key::{JobKey, JobKeyRef};
+use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::state::State;
 
 /// The access mode that allows only one writing allocation.
@@ -27,12 +27,12 @@ impl StoredHostVolume {
         self.volume.node_id.parse().unwrap_or_default()
     }
 
-    pub(crate) fn key(&self) -> JobKey {
-        JobKey { namespace: (&self.volume.namespace).into(), id: (&self.volume.id).into() }
+    pub(crate) fn key(&self) -> NamespacedKey {
+        NamespacedKey { namespace: (&self.volume.namespace).into(), id: (&self.volume.id).into() }
     }
 
     /// Its key in the index by name. Names are unique on a node, across namespaces.
-    pub(crate) fn name_index_key(&self) -> (Text, NodeId) {
+    pub(crate) fn name_index_key(&self) -> (SharedStr, NodeId) {
         ((&self.volume.name).into(), self.node_id())
     }
 }
@@ -51,7 +51,7 @@ pub fn host_requests_conflict(left: &VolumeRequest, right: &VolumeRequest) -> bo
 impl State {
     /// A dynamic host volume.
     pub fn host_volume(&self, namespace: &str, id: &str) -> Option<&Arc<StoredHostVolume>> {
-        self.host_volumes.get(&JobKeyRef(namespace, id))
+        self.host_volumes.get(&NamespacedKeyRef(namespace, id))
     }
     /// All dynamic host volumes by namespace and ID.
     pub fn host_volumes(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredHostVolume>> {
@@ -59,13 +59,13 @@ impl State {
     }
     /// The dynamic host volumes of a namespace with the given name, by node.
     pub fn host_volumes_with_name(&self, namespace: &str, name: &str) -> impl Iterator<Item = &Arc<StoredHostVolume>> {
-        let name = Text::from(name);
+        let name = SharedStr::from(name);
         let named = self.host_volumes_by_name.range((name.clone(), NodeId::NONE)..=(name, NodeId([0xff; 16])));
         named.filter(move |(_, key)| key.namespace == *namespace).filter_map(|(_, key)| self.host_volumes.get(key))
     }
     /// The dynamic host volume of a name on a node, in whichever namespace.
     pub fn host_volume_on_node(&self, node: NodeId, name: &str) -> Option<&Arc<StoredHostVolume>> {
-        self.host_volumes.get(self.host_volumes_by_name.get(&(Text::from(name), node))?)
+        self.host_volumes.get(self.host_volumes_by_name.get(&(SharedStr::from(name), node))?)
     }
     /// The allocations that use a host volume and are not client-terminal.
     pub fn host_volume_users(&self, volume: &StoredHostVolume) -> impl Iterator<Item = &Arc<Allocation>> {
@@ -99,8 +99,8 @@ impl State {
         namespace: &str,
         job: &str,
     ) -> impl Iterator<Item = &Arc<TaskGroupHostVolumeClaim>> {
-        let job = JobKey { namespace: namespace.into(), id: job.into() };
-        let from_job = self.sticky_claims.range((job.clone(), Text::default(), Text::default())..);
+        let job = NamespacedKey { namespace: namespace.into(), id: job.into() };
+        let from_job = self.sticky_claims.range((job.clone(), SharedStr::default(), SharedStr::default())..);
         from_job.take_while(move |((claim_job, ..), _)| *claim_job == job).map(|(_, claim)| claim)
     }
 
@@ -111,9 +111,9 @@ impl State {
 }
 
 /// The job, the volume's ID and the group: a group has one claim on a volume.
-pub(crate) type StickyKey = (JobKey, Text, Text);
+pub(crate) type StickyKey = (NamespacedKey, SharedStr, SharedStr);
 
 pub(crate) fn sticky_key(claim: &TaskGroupHostVolumeClaim) -> StickyKey {
-    let job = JobKey { namespace: (&claim.namespace).into(), id: (&claim.job_id).into() };
+    let job = NamespacedKey { namespace: (&claim.namespace).into(), id: (&claim.job_id).into() };
     (job, (&claim.volume_id).into(), (&claim.task_group_name).into())
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, Job, JobSubmission, JobSummary, ScalingEvent, Text, Time};
+use nomadd_model::{Allocation, Job, JobSubmission, JobSummary, ScalingEvent, SharedStr, Time};
 
-use crate::key::{JobKey, JobKeyRef};
+use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::state::State;
 
 /// Everything stored under one job ID.
@@ -23,7 +23,7 @@ pub struct JobRecord {
     pub(crate) pins: BTreeMap<(u64, u64), VersionPin>,
     pub(crate) summary: Option<Arc<JobSummary>>,
     pub(crate) submissions: BTreeMap<u64, Arc<JobSubmission>>,
-    pub(crate) scaling_events: BTreeMap<Text, Arc<Vec<ScalingEvent>>>,
+    pub(crate) scaling_events: BTreeMap<SharedStr, Arc<Vec<ScalingEvent>>>,
     pub(crate) allocations: u32,
     /// The number of non-terminal allocations.
     pub(crate) live_allocations: u32,
@@ -41,7 +41,7 @@ pub struct JobRecord {
     /// The last planned time of a periodic job that was launched or skipped, or the start of its schedule.
     pub(crate) last_launch: Time,
     /// The groups of the current version that never ran because a dependency failed.
-    pub(crate) failed_groups: Vec<Text>,
+    pub(crate) failed_groups: Vec<SharedStr>,
 }
 
 /// A version that allocations refer to.
@@ -65,10 +65,10 @@ impl JobRecord {
 
 impl State {
     pub(crate) fn job_record(&self, namespace: &str, id: &str) -> Option<&Arc<JobRecord>> {
-        self.jobs.get(&JobKeyRef(namespace, id))
+        self.jobs.get(&NamespacedKeyRef(namespace, id))
     }
-    fn records_from(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = (&JobKey, &Arc<JobRecord>)> {
-        self.jobs.range::<_, JobKey>(JobKey { namespace: namespace.into(), id: prefix.into() }..)
+    fn records_from(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = (&NamespacedKey, &Arc<JobRecord>)> {
+        self.jobs.range::<_, NamespacedKey>(NamespacedKey { namespace: namespace.into(), id: prefix.into() }..)
     }
 
     /// A job in its current version.
@@ -125,7 +125,11 @@ impl State {
         self.job_record(namespace, id)?.submissions.get(&version)
     }
     /// The scaling events of a job, by group, newest first.
-    pub fn scaling_events(&self, namespace: &str, id: &str) -> impl Iterator<Item = (&Text, &Arc<Vec<ScalingEvent>>)> {
+    pub fn scaling_events(
+        &self,
+        namespace: &str,
+        id: &str,
+    ) -> impl Iterator<Item = (&SharedStr, &Arc<Vec<ScalingEvent>>)> {
         self.job_record(namespace, id).into_iter().flat_map(|record| record.scaling_events.iter())
     }
 }

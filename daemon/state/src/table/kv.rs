@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Text, api_struct};
+use nomadd_model::{SharedStr, api_struct};
 
-use crate::sealed::Sealed;
+use crate::sealed::Ciphertext;
 use crate::state::State;
 
 api_struct! {
     /// A key with its value as it is stored.
     pub struct StoredKv {
-        pub key: Text = "Key",
+        pub key: SharedStr = "Key",
         pub flags: u64 = "Flags",
-        pub value: Sealed = "Value",
+        pub value: Ciphertext = "Value",
         pub create_index: u64 = "CreateIndex",
         pub modify_index: u64 = "ModifyIndex",
     }
@@ -25,8 +25,8 @@ impl State {
     }
     /// The keys that start with a prefix, in order.
     pub fn kv_by_prefix<'a>(&'a self, prefix: &str) -> impl Iterator<Item = &'a Arc<StoredKv>> + use<'a> {
-        let prefix = Text::from(prefix);
-        let entries = self.kv.range::<_, Text>(prefix.clone()..);
+        let prefix = SharedStr::from(prefix);
+        let entries = self.kv.range::<_, SharedStr>(prefix.clone()..);
         entries.take_while(move |(key, _)| key.starts_with(&*prefix)).map(|(_, entry)| entry)
     }
 }

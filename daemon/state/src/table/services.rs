@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstance, Text, api_struct};
+use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstance, SharedStr, api_struct};
 
 use crate::state::State;
 
@@ -18,8 +18,8 @@ api_struct! {
     pub struct ServiceKey {
         pub provider: Provider = "Provider",
         /// Empty for provider consul.
-        pub namespace: Text = "Namespace",
-        pub name: Text = "Name",
+        pub namespace: SharedStr = "Namespace",
+        pub name: SharedStr = "Name",
     }
 }
 
@@ -31,7 +31,7 @@ impl ServiceKey {
 
     /// A service of provider consul.
     pub fn consul(name: &str) -> Self {
-        Self { provider: Provider::Consul, namespace: Text::default(), name: name.to_ascii_lowercase().into() }
+        Self { provider: Provider::Consul, namespace: SharedStr::default(), name: name.to_ascii_lowercase().into() }
     }
 
     /// The service that an instance belongs to.
@@ -55,10 +55,10 @@ struct SharedFields {
 #[derive(Debug, PartialEq)]
 pub(crate) struct ServiceRow {
     common: Arc<SharedFields>,
-    pub(crate) id: Text,
+    pub(crate) id: SharedStr,
     pub(crate) alloc_id: AllocationId,
     node_id: NodeId,
-    address: Text,
+    address: SharedStr,
     port: u16,
     checks: Arc<[InstanceCheck]>,
     create_index: u64,
@@ -209,7 +209,7 @@ impl ServiceTable {
     }
 }
 
-fn share_if_equal(text: &mut Text, existing: &Text) {
+fn share_if_equal(text: &mut SharedStr, existing: &SharedStr) {
     if text == existing {
         *text = existing.clone();
     }

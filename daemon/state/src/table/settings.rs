@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    AutopilotConfiguration, Duration, Job, KeyId, Namespace, NodePool, PreemptionConfig, SchedulerConfiguration, Text,
-    Time,
+    AutopilotConfiguration, Duration, Job, KeyId, Namespace, NodePool, PreemptionConfig, SchedulerConfiguration,
+    SharedStr, Time,
 };
 
 use crate::command::CommandSet;
@@ -89,7 +89,7 @@ impl State {
         self.root_keys.get(&id)
     }
     /// The cluster ID, once it is set.
-    pub fn cluster_id(&self) -> Option<&Text> {
+    pub fn cluster_id(&self) -> Option<&SharedStr> {
         self.cluster.as_ref().map(|cluster| &cluster.id)
     }
     /// When the cluster ID was set, or zero before that.
@@ -108,7 +108,7 @@ impl State {
         self.command_set >= CommandSet::SECOND && !predates_second_set
     }
     /// The note of the last `Rehearsal` command, which exists only for upgrade tests.
-    pub const fn rehearsal_note(&self) -> &Text {
+    pub const fn rehearsal_note(&self) -> &SharedStr {
         &self.rehearsal_note
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use nomadd_model::{KeyId, VariableMetadata, api_struct};
 
 use super::by_prefix;
-use crate::key::JobKeyRef;
-use crate::sealed::Sealed;
+use crate::key::NamespacedKeyRef;
+use crate::sealed::Ciphertext;
 use crate::state::State;
 
 api_struct! {
@@ -15,14 +15,14 @@ api_struct! {
     pub struct StoredVariable {
         pub meta: VariableMetadata = "Meta",
         /// Absent if the variable was created by a lock without items.
-        pub items: Option<Sealed> = "Items",
+        pub items: Option<Ciphertext> = "Items",
     }
 }
 
 impl State {
     /// A variable.
     pub fn variable(&self, namespace: &str, path: &str) -> Option<&Arc<StoredVariable>> {
-        self.variables.get(&JobKeyRef(namespace, path))
+        self.variables.get(&NamespacedKeyRef(namespace, path))
     }
     /// All variables by namespace and path.
     pub fn variables(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredVariable>> {

@@ -149,7 +149,7 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
         let mut cluster = TestCluster::new();
         cluster.register_with(|job| job.kind = kind);
         cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
-        let key = JobKey { namespace: "default".into(), id: "j".into() };
+        let key = NamespacedKey { namespace: "default".into(), id: "j".into() };
         if stopped {
             let (namespace, id) = (key.namespace.clone(), key.id.clone());
             cluster.apply(Command::JobDeregister(JobDeregister { namespace, id, ..JobDeregister::default() }));

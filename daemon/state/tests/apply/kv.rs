@@ -2,8 +2,8 @@
 
 use crate::*;
 
-fn sealed(key: u8) -> Sealed {
-    Sealed { key_id: KeyId([key; 16]), data: Bytes(vec![key]) }
+fn sealed(key: u8) -> Ciphertext {
+    Ciphertext { key_id: KeyId([key; 16]), data: Bytes(vec![key]) }
 }
 
 fn cluster_with_root_keys() -> TestCluster {

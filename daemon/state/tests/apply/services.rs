@@ -11,7 +11,7 @@ fn update(id: u8, services: Vec<ServiceInstance>) -> AllocationClientUpdate {
     AllocationClientUpdate { id, client_status, services: Some(services), ..Default::default() }
 }
 
-fn report_services(cluster: &mut TestCluster, id: u8, services: Vec<ServiceInstance>) -> Applied {
+fn report_services(cluster: &mut TestCluster, id: u8, services: Vec<ServiceInstance>) -> ApplyResult {
     let updates = vec![update(id, services)];
     cluster.apply(Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations: vec![] }))
 }
@@ -23,7 +23,7 @@ fn cluster_with_two_allocations() -> TestCluster {
     cluster
 }
 
-fn service_events(applied: &Applied) -> Vec<(EventKind, String)> {
+fn service_events(applied: &ApplyResult) -> Vec<(EventKind, String)> {
     let events = applied.events.iter().filter(|event| event.topic() == Topic::Service);
     events.map(|event| (event.kind, event.key())).collect()
 }

@@ -2,8 +2,8 @@
 
 use crate::*;
 
-fn sealed(key: u8, byte: u8) -> Sealed {
-    Sealed { key_id: KeyId([key; 16]), data: Bytes(vec![byte]) }
+fn sealed(key: u8, byte: u8) -> Ciphertext {
+    Ciphertext { key_id: KeyId([key; 16]), data: Bytes(vec![byte]) }
 }
 
 fn add_key(cluster: &mut TestCluster, key: u8) {
@@ -17,7 +17,7 @@ fn cluster_with_root_key() -> TestCluster {
     cluster
 }
 
-fn set(items: Sealed, check_index: Option<u64>, lock_id: &str) -> Command {
+fn set(items: Ciphertext, check_index: Option<u64>, lock_id: &str) -> Command {
     let (namespace, path, lock_id) = ("default".into(), "a/b".into(), lock_id.into());
     Command::VariableSet(VariableSet { namespace, path, items, check_index, lock_id })
 }
@@ -49,7 +49,7 @@ fn release(id: &str) -> Command {
     })
 }
 
-fn items(cluster: &TestCluster) -> Option<Sealed> {
+fn items(cluster: &TestCluster) -> Option<Ciphertext> {
     cluster.state.variable("default", "a/b")?.items.clone()
 }
 

@@ -105,21 +105,21 @@ pub struct Rotation {
 
 /// Output that could not be logged because the disk was full or the directory was gone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Loss {
+pub struct LogLoss {
     /// The number of lines, including truncated ones.
     pub lines: u64,
     /// The number of bytes.
     pub bytes: u64,
 }
 
-impl std::ops::AddAssign for Loss {
+impl std::ops::AddAssign for LogLoss {
     fn add_assign(&mut self, other: Self) {
         self.lines += other.lines;
         self.bytes += other.bytes;
     }
 }
 
-impl fmt::Display for Loss {
+impl fmt::Display for LogLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} lines ({} bytes)", self.lines, self.bytes)
     }
@@ -159,8 +159,8 @@ pub struct Writer {
     /// The offset of the last line in the file, if known.
     line_start_offset: u64,
     /// What was lost since the last successful write, not yet marked in the log.
-    unmarked_loss: Loss,
-    total_loss: Loss,
+    unmarked_loss: LogLoss,
+    total_loss: LogLoss,
     /// The lost length of the current line, if its remainder must be discarded too.
     partial_line_lost_bytes: Option<u64>,
 }
@@ -185,8 +185,8 @@ impl Writer {
             size,
             at_line_start,
             line_start_offset: if at_line_start { size } else { 0 },
-            unmarked_loss: Loss::default(),
-            total_loss: Loss::default(),
+            unmarked_loss: LogLoss::default(),
+            total_loss: LogLoss::default(),
             partial_line_lost_bytes: None,
         };
         for old in files.iter().filter(|file| file.index + rotation.max_files <= index) {
@@ -244,7 +244,7 @@ impl Writer {
     }
 
     /// Returns the amount of lost output.
-    pub fn total_loss(&self) -> Loss {
+    pub fn total_loss(&self) -> LogLoss {
         self.total_loss
     }
 
@@ -254,7 +254,7 @@ impl Writer {
         }
         let lines = data.iter().filter(|byte| **byte == b'\n').count() as u64;
         // A partial line is counted later, when its end is discarded.
-        let loss = Loss { lines, bytes: data.len() as u64 };
+        let loss = LogLoss { lines, bytes: data.len() as u64 };
         self.total_loss += loss;
         self.unmarked_loss += loss;
         self.partial_line_lost_bytes = match last_newline(data) {
@@ -266,7 +266,7 @@ impl Writer {
 
     /// Returns whether a loss has not been marked in the log yet.
     pub fn has_unmarked_loss(&self) -> bool {
-        self.unmarked_loss != Loss::default()
+        self.unmarked_loss != LogLoss::default()
     }
 
     /// Writes the loss marker if there is space again.
@@ -275,7 +275,7 @@ impl Writer {
             let newline = if self.at_line_start { "" } else { "\n" };
             let marker = format!("{newline}[nomadd: {} of this log could not be written]\n", self.unmarked_loss);
             if self.append(marker.as_bytes()).1.is_ok() {
-                self.unmarked_loss = Loss::default();
+                self.unmarked_loss = LogLoss::default();
             }
         }
     }
@@ -502,7 +502,7 @@ mod tests {
         let mut log = writer(&log_directory, 5, 4);
         fs::remove_dir_all(&log_directory.0).unwrap();
         log.write(b"one\ntwo\n");
-        assert_eq!(log.total_loss(), Loss { lines: 1, bytes: 4 });
+        assert_eq!(log.total_loss(), LogLoss { lines: 1, bytes: 4 });
         fs::create_dir_all(&log_directory.0).unwrap();
         log.rotation.max_file_size = 100;
         log.rotate().unwrap();

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use nomadd_executor::logs::{Loss, Stream, Writer};
+use nomadd_executor::logs::{LogLoss, Stream, Writer};
 
 use crate::journal::Journal;
 
@@ -65,7 +65,7 @@ impl Output {
     }
 
     /// Returns the amount of output lost so far.
-    pub fn total_loss(&self) -> Loss {
+    pub fn total_loss(&self) -> LogLoss {
         self.log.as_ref().map(Writer::total_loss).unwrap_or_default()
     }
 }

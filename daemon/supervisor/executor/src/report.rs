@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use crate::logs::Loss;
+use crate::logs::LogLoss;
 use crate::record::{Record, RecordError};
 use crate::spec::Cgroup;
 
@@ -246,8 +246,8 @@ pub const STUCK_PROCESSES: &str = "remains";
 pub const PIDS_EXHAUSTED: &str = "crowded";
 
 /// Builds the `lost` notification with the total output lost since the task started.
-pub fn loss_to_record(loss: Loss) -> Record {
-    let Loss { lines, bytes } = loss;
+pub fn loss_to_record(loss: LogLoss) -> Record {
+    let LogLoss { lines, bytes } = loss;
     let mut record = Record::new("lost");
     record.push("lines", lines);
     record.push("bytes", bytes);
@@ -255,8 +255,8 @@ pub fn loss_to_record(loss: Loss) -> Record {
 }
 
 /// Reads a record of kind `lost`.
-pub fn loss_from_record(record: &Record) -> Result<Loss, RecordError> {
-    Ok(Loss { lines: record.require("lines")?, bytes: record.require("bytes")? })
+pub fn loss_from_record(record: &Record) -> Result<LogLoss, RecordError> {
+    Ok(LogLoss { lines: record.require("lines")?, bytes: record.require("bytes")? })
 }
 
 #[cfg(test)]
@@ -281,7 +281,7 @@ mod tests {
             let failure = StartFailure { stage, errno: 2, context: "/x\ny".into() };
             assert_eq!(StartFailure::from_record(&failure.to_record()), Ok(failure));
         }
-        let loss = Loss { lines: 3, bytes: 50 };
+        let loss = LogLoss { lines: 3, bytes: 50 };
         assert_eq!(loss_from_record(&loss_to_record(loss)), Ok(loss));
         let exited = ExitReport {
             exit_code: 1,

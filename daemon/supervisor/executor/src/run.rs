@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nomadd_executor::cgroup::{self, KillOutcome};
 use nomadd_executor::dynamic_user::{self, Reservation};
-use nomadd_executor::logs::{Loss, Writer};
+use nomadd_executor::logs::{LogLoss, Writer};
 use nomadd_executor::process::{child_pids, kill, start_ticks};
 use nomadd_executor::record::Record;
 use nomadd_executor::report::{
@@ -62,11 +62,11 @@ struct Executor {
     /// The main process's exit status, and when it was reaped.
     main_exit: Option<(sys::ChildExit, Instant)>,
     /// The lost output of streams that have closed.
-    closed_streams_loss: Loss,
+    closed_streams_loss: LogLoss,
     /// The `pids.events` file, polled until a hit limit has been reported.
     pids_events: Option<std::fs::File>,
     /// The last reported loss, the time of that report, and the delay until the next one.
-    reported_loss: Option<(Loss, Instant, Duration)>,
+    reported_loss: Option<(LogLoss, Instant, Duration)>,
     /// The reservation of the task's dynamic user ID.
     user_reservation: Option<Reservation>,
 }
@@ -142,7 +142,7 @@ impl Executor {
             interrupted: false,
             oom_kills_before_stop: 0,
             main_exit: None,
-            closed_streams_loss: Loss::default(),
+            closed_streams_loss: LogLoss::default(),
             pids_events: cgroup::pids_events(&start_report.cgroups),
             reported_loss: None,
             start_report,
@@ -368,7 +368,7 @@ impl Executor {
     /// Copies available output and drops the streams that have closed.
     fn pump_all(&mut self, buffer: &mut [u8]) -> ReadState {
         let mut read_state = ReadState::Drained;
-        let mut lost = Loss::default();
+        let mut lost = LogLoss::default();
         let journal = &mut self.journal;
         self.outputs.retain_mut(|output| match output.pump(buffer, journal.as_mut()) {
             ReadState::Closed => {
@@ -387,7 +387,7 @@ impl Executor {
     }
 
     /// Returns the total lost output.
-    fn total_loss(&self) -> Loss {
+    fn total_loss(&self) -> LogLoss {
         let mut lost = self.closed_streams_loss;
         self.outputs.iter().for_each(|output| lost += output.total_loss());
         lost
@@ -397,7 +397,7 @@ impl Executor {
     fn report_loss(&mut self) {
         let lost = self.total_loss();
         let interval = match &self.reported_loss {
-            _ if lost == Loss::default() => return,
+            _ if lost == LogLoss::default() => return,
             None => FIRST_LOSS_REPORT_INTERVAL,
             Some((reported_loss, reported_at, interval))
                 if *reported_loss != lost && reported_at.elapsed() >= *interval =>

@@ -173,7 +173,7 @@ impl Bus {
         B: Serialize + DynamicType + Sync,
     {
         let (mut attempts, mut attempt) = (Attempts::Single, 1);
-        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.random, 1.0);
         loop {
             match self.call_once(path, interface, method, body).await {
                 Err(error @ (BusError::Disconnected(_) | BusError::TimedOut { .. })) if attempt < MAX_ATTEMPTS => {

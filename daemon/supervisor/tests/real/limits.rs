@@ -102,7 +102,7 @@ async fn pids_limit_is_enforced_and_reported() {
     }
     let script = "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo unreachable";
     let handle = start_with_limits(&host, script, Limits { pids: Some(5), ..Limits::default() }).await;
-    let mut conditions = handle.conditions();
+    let mut conditions = handle.warnings();
     crate::support::with_timeout(conditions.wait_for(|conditions| conditions.pids_exhausted)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert!(!status.is_success());

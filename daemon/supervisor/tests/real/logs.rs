@@ -125,7 +125,7 @@ async fn full_disk_without_rotated_files_drops_and_counts_whole_lines() {
         logs.display()
     );
     let handle = host.start("web", &script).await;
-    let mut conditions = handle.conditions();
+    let mut conditions = handle.warnings();
     crate::support::with_timeout(conditions.changed()).await.unwrap();
     assert!(conditions.borrow().log_loss.lines > 0);
     fs::remove_file(&filler).unwrap();

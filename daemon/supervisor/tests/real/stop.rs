@@ -82,7 +82,7 @@ async fn exit_is_reported_only_after_all_processes_have_exited() {
         return;
     };
     std::fs::write(host.temp_dir.join("go"), "").unwrap();
-    let mut conditions = handle.conditions();
+    let mut conditions = handle.warnings();
     with_timeout(conditions.wait_for(|conditions| conditions.has_stuck_processes)).await.unwrap();
     assert!(is_alive(child) && handle.exit_status().is_none());
     drop(freezer);

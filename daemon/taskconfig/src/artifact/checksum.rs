@@ -25,7 +25,7 @@ const ALGORITHMS: [(Algorithm, &str, usize); 4] = [
 
 /// The sum that a download must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sum {
+pub struct HashValue {
     /// How it is computed.
     pub algorithm: Algorithm,
     /// The sum in lower-case hexadecimal.
@@ -36,7 +36,7 @@ pub struct Sum {
 #[derive(Clone, PartialEq, Eq)]
 pub enum Checksum {
     /// The sum itself.
-    Sum(Sum),
+    Sum(HashValue),
     /// The URL of a checksum file in the format of `sha256sum`.
     List(String),
 }
@@ -47,19 +47,19 @@ impl Checksum {
         let invalid = |reason: &str| option_error("checksum", reason);
         let usage = "must be md5, sha1, sha256 or sha512, a colon and the sum, or file: and an http(s) URL";
         let Some((name, value)) = text.trim().split_once(':') else {
-            return Sum::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(usage));
+            return HashValue::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(usage));
         };
         if name == "file" && (value.starts_with("http://") || value.starts_with("https://")) {
             return Ok(Self::List(value.to_owned()));
         }
         let entry = ALGORITHMS.into_iter().find(|(_, candidate, _)| candidate.eq_ignore_ascii_case(name));
         let (algorithm, name, digits) = entry.ok_or_else(|| invalid(usage))?;
-        let sum = Sum::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
+        let sum = HashValue::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
         sum.map(Self::Sum).ok_or_else(|| invalid(&format!("must have {digits} hexadecimal digits after {name}:")))
     }
 }
 
-impl Sum {
+impl HashValue {
     /// Infers the algorithm from the sum's length.
     fn from_hex(hex: &str) -> Option<Self> {
         let (algorithm, ..) = ALGORITHMS.into_iter().find(|(.., digits)| *digits == hex.len())?;
@@ -81,14 +81,14 @@ impl Sum {
     }
 }
 
-fn parse_list_line(line: &str) -> Option<(Sum, &str)> {
+fn parse_list_line(line: &str) -> Option<(HashValue, &str)> {
     let line = line.trim();
     let (hex, file) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-    if let Some(sum) = Sum::from_hex(hex) {
+    if let Some(sum) = HashValue::from_hex(hex) {
         return Some((sum, file.trim_start().trim_start_matches('*')));
     }
     let (prefix, hex) = line.rsplit_once('=')?;
-    Some((Sum::from_hex(hex.trim())?, prefix.trim_end().strip_suffix(')')?.split_once('(')?.1))
+    Some((HashValue::from_hex(hex.trim())?, prefix.trim_end().strip_suffix(')')?.split_once('(')?.1))
 }
 
 #[cfg(test)]
@@ -105,10 +105,10 @@ mod tests {
             [gnu, format!("\u{feff}{expected}\n"), format!("SHA256 (x) = {other}\nSHA256 (dist/a b.zip) = {expected}")];
         for list in texts.map(String::into_bytes).into_iter().chain([utf16]) {
             assert_eq!(
-                Sum::find_in_list(&list, "a b.zip"),
-                Some(Sum { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) })
+                HashValue::find_in_list(&list, "a b.zip"),
+                Some(HashValue { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) })
             );
         }
-        assert_eq!(Sum::find_in_list(format!("{other}  b.zip").as_bytes(), "a.zip"), None);
+        assert_eq!(HashValue::find_in_list(format!("{other}  b.zip").as_bytes(), "a.zip"), None);
     }
 }

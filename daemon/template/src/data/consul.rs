@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use nomadd_model::{CatalogNode, CheckState, DataKey, ServiceInstance, Text};
+use nomadd_model::{CatalogNode, CheckState, DataKey, ServiceInstance, SharedStr};
 
 use super::{cut, service_names, sorted_tags, tag_and_name};
 use crate::error::{CallResult, fail};
@@ -82,7 +82,7 @@ pub(super) fn node(call: &Call<'_>) -> CallResult {
         let fields = vec![
             ("ID", instance.id.as_str().into()),
             ("Service", instance.name.as_str().into()),
-            ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
+            ("Tags", sorted_tags(instance.tags.iter().map(SharedStr::as_str))),
             ("Meta", service_meta(instance)),
             ("Port", instance.port.into()),
             ("Address", instance.address.as_str().into()),
@@ -100,7 +100,7 @@ pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
 }
 
 /// The name to subscribe to: `NAME@DC` if the query goes to a real Consul and names a datacenter.
-pub(super) fn subscription_name(call: &Call<'_>, name: &str, datacenter: &str) -> Text {
+pub(super) fn subscription_name(call: &Call<'_>, name: &str, datacenter: &str) -> SharedStr {
     if call.pass.request.has_consul && !datacenter.is_empty() {
         format!("{name}@{datacenter}").into()
     } else {
@@ -201,7 +201,7 @@ fn health_service(instance: &ServiceInstance, node: &CatalogNode) -> Value {
         ("ServiceTaggedAddresses", Value::map(MapKind::Any, tagged)),
         ("ID", instance.id.as_str().into()),
         ("Name", instance.name.as_str().into()),
-        ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
+        ("Tags", sorted_tags(instance.tags.iter().map(SharedStr::as_str))),
         ("Checks", Value::list(checks)),
         ("Status", instance_status(instance, node).into()),
         ("Port", instance.port.into()),

@@ -1,6 +1,6 @@
 //! `key`, `keyExists`, `keyOrDefault`, `ls`, `safeLs`, `tree` and `safeTree`: the key-value store.
 
-use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, Text};
+use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, SharedStr};
 
 use super::consul::{check_parameters, subscription_name};
 use super::{WhenEmpty, cut};
@@ -16,7 +16,7 @@ pub(super) enum Depth {
 }
 
 /// Parses `path[?ns=x][@dc]` into the path and the name to subscribe to.
-fn parse_query<'a>(call: &Call<'a>) -> CallResult<(&'a str, Text)> {
+fn parse_query<'a>(call: &Call<'a>) -> CallResult<(&'a str, SharedStr)> {
     let (path, datacenter) = cut(call.str(0)?, '@');
     let (path, parameters) = cut(path, '?');
     check_parameters(parameters)?;

@@ -1,6 +1,6 @@
 //! `nomadService` and `nomadServices`: the services of provider nomad in the job's namespace, whatever their health.
 
-use nomadd_model::{DataKey, ServiceInstance, Text};
+use nomadd_model::{DataKey, ServiceInstance, SharedStr};
 use sha2::{Digest as _, Sha256};
 
 use super::{check_region, cut, service_names, sorted_tags, tag_and_name};
@@ -44,7 +44,7 @@ fn service_record(instance: &ServiceInstance) -> Value {
         ("Address", instance.address.as_str().into()),
         ("Port", instance.port.into()),
         ("Datacenter", instance.datacenter.as_str().into()),
-        ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
+        ("Tags", sorted_tags(instance.tags.iter().map(SharedStr::as_str))),
         ("JobID", instance.job_id.as_str().into()),
         ("AllocID", instance.alloc_id.to_string().into()),
     ];

@@ -1,6 +1,6 @@
 //! `nomadVar`, `nomadVarExists`, `nomadVarList` and `nomadVarListSafe`.
 
-use nomadd_model::{DataKey, Text, VariableMetadata};
+use nomadd_model::{DataKey, SharedStr, VariableMetadata};
 
 use super::{WhenEmpty, check_region, cut};
 use crate::error::{CallResult, fail};
@@ -9,8 +9,8 @@ use crate::value::{MapKind, Value};
 
 /// A parsed `path[@namespace[.region]]`.
 struct Query {
-    path: Text,
-    namespace: Text,
+    path: SharedStr,
+    namespace: SharedStr,
     /// The query with its defaults, as Nomad shows it.
     canonical: String,
 }

@@ -8,7 +8,7 @@ use super::{ParsedTemplate, fields};
 use crate::error::{CallError, ErrorKind, TemplateError};
 use crate::functions;
 use crate::limits::{MAX_CALL_DEPTH, MAX_OUTPUT_BYTES, MAX_STEPS, output_too_large};
-use crate::pass::Pass;
+use crate::pass::RenderPass;
 use crate::value::Value;
 
 /// Functions that need the evaluator: the first two do not evaluate all of their arguments.
@@ -16,7 +16,7 @@ pub(super) const SPECIAL_FORMS: [&str; 3] = ["and", "or", "executeTemplate"];
 
 type EvalResult<T = Value> = Result<T, TemplateError>;
 
-pub(crate) fn render(parsed: &ParsedTemplate<'_>, pass: &Pass) -> EvalResult<Vec<u8>> {
+pub(crate) fn render(parsed: &ParsedTemplate<'_>, pass: &RenderPass) -> EvalResult<Vec<u8>> {
     let mut evaluator = Evaluator {
         parsed,
         pass,
@@ -39,7 +39,7 @@ enum Flow {
 
 struct Evaluator<'a> {
     parsed: &'a ParsedTemplate<'a>,
-    pass: &'a Pass,
+    pass: &'a RenderPass,
     output: Vec<u8>,
     variables: Vec<(&'a str, Value)>,
     scratch: BTreeMap<String, Value>,

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::error::{CallResult, fail};
 use crate::functions::{self, Call};
-use crate::pass::Pass;
+use crate::pass::RenderPass;
 use crate::value::{Map, MapKind, Value};
 
-pub(super) fn select(receiver: &Value, name: &str, pass: &Pass, arguments: &[Value]) -> CallResult {
+pub(super) fn select(receiver: &Value, name: &str, pass: &RenderPass, arguments: &[Value]) -> CallResult {
     if let Some(result) = functions::call_method(receiver, name, &Call { pass, arguments }) {
         return result;
     }
@@ -57,7 +57,7 @@ fn items_method(map: &Map, name: &str) -> Option<Value> {
 pub(super) fn scratch_method(
     store: &mut BTreeMap<String, Value>,
     name: &str,
-    pass: &Pass,
+    pass: &RenderPass,
     arguments: &[Value],
 ) -> CallResult {
     let arity = match name {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tera::{Kwargs, State, Tera, TeraResult};
 
 use crate::functions;
-use crate::pass::Pass;
+use crate::pass::RenderPass;
 use crate::value::{MapKind, Value};
 
 /// tera's name, Go's name, and the parameters in Go's order. A `?` marks an optional one; `_` is the value of a filter.
@@ -59,7 +59,7 @@ pub(super) fn function_names() -> String {
     FUNCTIONS.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn register(tera: &mut Tera, pass: &Arc<Pass>) {
+pub(super) fn register(tera: &mut Tera, pass: &Arc<RenderPass>) {
     for binding in FUNCTIONS {
         for name in [binding.0, binding.1] {
             let pass = Arc::clone(pass);
@@ -74,7 +74,7 @@ pub(super) fn register(tera: &mut Tera, pass: &Arc<Pass>) {
     }
 }
 
-fn call(pass: &Pass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kwargs) -> TeraResult<tera::Value> {
+fn call(pass: &RenderPass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kwargs) -> TeraResult<tera::Value> {
     let (tera_name, go_name, parameters) = *binding;
     let call_error = |message: String| tera::Error::message(format!("error calling {tera_name}: {message}"));
     let parameter_names =

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use nomadd_tests::ctl::{CommandOutput, ctl_with_input};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 
 /// The timeout of one command; a monitor would otherwise wait forever.
 const COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
@@ -174,6 +174,6 @@ impl<'a> Session<'a> {
     /// Like `replay_with` for a read-only command, which is repeated until the cluster reaches the recorded state.
     pub async fn replay_until_match(&self, number: u32, id: &str, keys: &[&str]) -> String {
         let recording = self.recording(number, id);
-        until(&format!("the state of recording {number}"), || self.try_replay(&recording, keys)).await
+        wait_until(&format!("the state of recording {number}"), || self.try_replay(&recording, keys)).await
     }
 }

@@ -1,7 +1,7 @@
 //! Job builders and wait helpers shared by the tests of task hooks.
 
 use nomadd_tests::agent::DURABLE_CONFIG;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 pub const IDLE_SCRIPT: &str = "while :; do sleep 0.05; done";
@@ -42,7 +42,7 @@ pub fn read_task_file(agent: &Agent, allocation: &Value, path: &str) -> String {
 
 /// Waits until a file in the directory of task `t` meets a condition, and returns its content.
 pub async fn until_file(agent: &Agent, allocation: &Value, path: &str, accept: impl Fn(&str) -> bool) -> String {
-    until(path, || async {
+    wait_until(path, || async {
         Some(read_task_file(agent, allocation, path))
             .filter(|text| accept(text))
             .ok_or(read_task_file(agent, allocation, path))

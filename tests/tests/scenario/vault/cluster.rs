@@ -1,7 +1,7 @@
 //! Follows "Secure a cluster" of the manual on three running agents, and then runs a job with a Vault secret and a KV value.
 
 use nomadd_tests::ctl::{CommandOutput, ctl, parse_value};
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use super::server::Vault;
@@ -60,7 +60,7 @@ impl Fixture {
         arguments: &[&str],
         accept: impl Fn(&str) -> bool,
     ) -> String {
-        until(command, || async {
+        wait_until(command, || async {
             let finished = self.ctl(agent_index, command, arguments).await;
             if finished.code == 0 && accept(&finished.stdout) {
                 Ok(finished.stdout)

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use nomadd_tests::agent::free_port;
-use nomadd_tests::{Agent, until};
+use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -35,7 +35,7 @@ impl Vault {
         command.args(flags).env("HOME", directory.path()).env("CHECKPOINT_DISABLE", "1");
         let process = command.stdout(log).stderr(Stdio::null()).kill_on_drop(true).spawn().ok()?;
         let vault = Self { address: format!("http://{address}"), directory, _process: process };
-        until("Vault is ready", || async {
+        wait_until("Vault is ready", || async {
             let log = std::fs::read_to_string(vault.directory.path().join("log")).unwrap_or_default();
             if log.contains("Unseal Key") { Ok(()) } else { Err(log) }
         })
@@ -63,7 +63,7 @@ impl Vault {
         let has_key = || async {
             Some(agent.get("/.well-known/jwks.json").await).filter(|set| set["keys"][0].is_object()).ok_or("none")
         };
-        until("the agent has a signing key", has_key).await;
+        wait_until("the agent has a signing key", has_key).await;
         self.trust_keys(json!({"jwks_url": format!("{}/.well-known/jwks.json", agent.address())}), ttl).await;
     }
 

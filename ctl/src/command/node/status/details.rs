@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{AllocationListStub, ClientStatus, HostDiskStats, HostStats, Text, Time};
+use nomadd_model::{AllocationListStub, ClientStatus, HostDiskStats, HostStats, SharedStr, Time};
 
 use super::{NodeView, block};
 use crate::command::alloc::status::details::resident_memory;
@@ -55,7 +55,7 @@ pub fn format_details(view: &NodeView, options: Options, context: &Context, now:
     parts.join("\n\n")
 }
 
-fn format_pairs(pairs: &BTreeMap<Text, Text>) -> String {
+fn format_pairs(pairs: &BTreeMap<SharedStr, SharedStr>) -> String {
     let mut block = KeyValueBlock::new();
     for (key, value) in pairs {
         block.add(key, value);

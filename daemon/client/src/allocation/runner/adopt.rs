@@ -7,13 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_supervisor::{AdoptOutcome, LossReason, TaskHandleId};
 use nomadd_text::error_chain;
 
 use super::AllocRunner;
-use crate::allocation::machine::{AllocationInput, StoredProgress};
 use crate::allocation::shared::RunningTask;
+use crate::allocation::state_machine::{AllocationInput, StoredRunnerState};
 use crate::allocation::task::{Phase, StoredTask, TaskInput};
 use crate::allocation::task_runner::driver::{self, Attempt};
 use crate::allocation::task_runner::process;
@@ -24,17 +24,17 @@ const STOP_ADOPTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl AllocRunner {
     /// Finds the processes that an earlier agent started.
-    pub(super) async fn adopt(&mut self, progress: &StoredProgress) {
+    pub(super) async fn adopt(&mut self, progress: &StoredRunnerState) {
         // Most persisted allocations are terminal.
         if progress.is_done() {
             return;
         }
         let results = self.adopt_all(progress).await;
-        if self.machine.is_suspended()
+        if self.state_machine.is_suspended()
             && results.iter().any(|(.., outcome)| matches!(outcome, AdoptOutcome::Running(_)))
         {
             // It resumed after the boot but that was not persisted, so it is not suspended.
-            self.machine.cancel_suspension();
+            self.state_machine.cancel_suspension();
             let _cancelled = self.prerun(AllocOrigin::Restored).await;
         }
         let mut inputs = Vec::new();
@@ -45,14 +45,17 @@ impl AllocRunner {
     }
 
     /// Looks up each task that may be running.
-    async fn adopt_all<'a>(&mut self, progress: &'a StoredProgress) -> Vec<(&'a Text, &'a StoredTask, AdoptOutcome)> {
+    async fn adopt_all<'a>(
+        &mut self,
+        progress: &'a StoredRunnerState,
+    ) -> Vec<(&'a SharedStr, &'a StoredTask, AdoptOutcome)> {
         let (store, allocation) = (self.context.store.clone(), self.shared.id);
         let executor_tasks =
             self.context.pool.run(move || store.tasks_with_executors(allocation)).await.unwrap_or_default();
         let mut results = Vec::new();
         for (name, stored) in &progress.tasks {
             let has_executor = executor_tasks.iter().any(|task| task == name.as_str());
-            if !may_have_process(stored.phase, has_executor) || !self.machine.tasks().contains_key(name) {
+            if !may_have_process(stored.phase, has_executor) || !self.state_machine.tasks().contains_key(name) {
                 continue;
             }
             let outcome = if driver::is_in_process(&self.assigned, name) {
@@ -66,8 +69,8 @@ impl AllocRunner {
     }
 
     /// Resumes a task that ran inside the earlier agent's process.
-    async fn resume_in_process(&mut self, name: &Text, stored: &StoredTask) -> AdoptOutcome {
-        if self.machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::RestartDelay) {
+    async fn resume_in_process(&mut self, name: &SharedStr, stored: &StoredTask) -> AdoptOutcome {
+        if self.state_machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::RestartDelay) {
             return AdoptOutcome::Lost(LossReason::NeverStarted);
         }
         let attempt = Attempt { restarts: self.restart_count(name), resumed_from: Some(stored.state.started_at) };
@@ -78,7 +81,7 @@ impl AllocRunner {
     }
 
     /// Finds a task's process or its exit status. If that fails, kills what is left of the task.
-    async fn adopt_or_kill(&mut self, name: &Text, stored: &StoredTask) -> Option<AdoptOutcome> {
+    async fn adopt_or_kill(&mut self, name: &SharedStr, stored: &StoredTask) -> Option<AdoptOutcome> {
         let id = TaskHandleId::new(self.shared.id.to_string(), name.as_str());
         let directory = self.context.store.executor_dir(self.shared.id, name);
         match self.reattach(name, stored, &id, &directory).await {
@@ -105,7 +108,7 @@ impl AllocRunner {
     /// stopped without it, with its full kill timeout.
     async fn reattach(
         &mut self,
-        name: &Text,
+        name: &SharedStr,
         stored: &StoredTask,
         id: &TaskHandleId,
         directory: &Path,
@@ -130,10 +133,10 @@ impl AllocRunner {
     /// Converts an adoption result into inputs for the task's state machine.
     fn queue_adoption_inputs(
         &mut self,
-        name: Text,
+        name: SharedStr,
         stored: &StoredTask,
         outcome: AdoptOutcome,
-        inputs: &mut Vec<(Text, TaskInput)>,
+        inputs: &mut Vec<(SharedStr, TaskInput)>,
     ) {
         match outcome {
             AdoptOutcome::Running(handle) => {
@@ -150,7 +153,7 @@ impl AllocRunner {
                 _ => inputs.push((name, TaskInput::Exited(process::from_exit_status(status)))),
             },
             // It may have exited at the host shutdown. It starts again in lifecycle order.
-            AdoptOutcome::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_suspended() => {}
+            AdoptOutcome::Exited(_) if stored.phase == Phase::Waiting && self.state_machine.is_suspended() => {}
             AdoptOutcome::Exited(status) => {
                 if matches!(stored.phase, Phase::Waiting | Phase::Starting | Phase::RestartDelay) {
                     inputs.push((name.clone(), TaskInput::Adopted { started_at: status.finished_at }));
@@ -169,8 +172,8 @@ impl AllocRunner {
     }
 
     /// Feeds the results to the state machine. For a suspended allocation they wait until the servers confirm it.
-    fn apply_adopted(&mut self, inputs: Vec<(Text, TaskInput)>) {
-        if self.machine.is_suspended() {
+    fn apply_adopted(&mut self, inputs: Vec<(SharedStr, TaskInput)>) {
+        if self.state_machine.is_suspended() {
             self.unconfirmed_inputs.extend(inputs);
             return;
         }

@@ -9,8 +9,8 @@ use nomadd_text::error_chain;
 
 use super::AllocRunner;
 use super::host_shutdown::HostState;
-use crate::allocation::machine::AllocationInput;
-use crate::allocation::shared::{SharedAlloc, job_and_group};
+use crate::allocation::shared::{SharedAllocState, job_and_group};
+use crate::allocation::state_machine::AllocationInput;
 use crate::context::Context;
 use crate::hooks::{self, AllocHandle, AllocHook, AllocOrigin, PostrunReason};
 
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Hooks {
 }
 
 impl Hooks {
-    pub(super) fn new(context: &Arc<Context>, shared: &Arc<SharedAlloc>) -> Self {
+    pub(super) fn new(context: &Arc<Context>, shared: &Arc<SharedAllocState>) -> Self {
         let assigned = shared.assigned();
         let alloc_hooks =
             job_and_group(&assigned).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
@@ -114,7 +114,7 @@ impl AllocRunner {
     /// Runs `pre_kill` once when the allocation begins to stop, and until then the calls for restarts and updates.
     pub(super) async fn run_due_hooks(&mut self) {
         let hooks = &mut self.hooks;
-        if self.machine.is_stopping() {
+        if self.state_machine.is_stopping() {
             if !std::mem::replace(&mut hooks.pre_kill_done, true) {
                 for (hook, alloc) in hooks.entries.iter_mut().rev() {
                     hook.pre_kill(alloc).await;

@@ -6,7 +6,7 @@ use nomadd_text::error_chain;
 
 use super::AllocRunner;
 use super::prev_alloc::dir_access;
-use crate::allocation::machine::AllocationInput;
+use crate::allocation::state_machine::AllocationInput;
 use crate::directory::DirectoryError;
 use crate::hooks::AllocOrigin;
 
@@ -31,7 +31,7 @@ impl AllocRunner {
 
     /// Whether the allocation is ready for the host to shut down.
     pub(super) fn is_ready_for_host_shutdown(&self) -> bool {
-        self.host_state == HostState::ShuttingDown && self.machine.is_suspended()
+        self.host_state == HostState::ShuttingDown && self.state_machine.is_suspended()
     }
 
     /// Records that a server has sent the allocation's desired state.
@@ -44,7 +44,7 @@ impl AllocRunner {
     /// Resumes a suspended allocation once the servers have confirmed it.
     pub(super) async fn resume_if_confirmed(&mut self) {
         // This repeats if the host went down while the tasks were stopping, because that stop is completed first.
-        while self.host_state == HostState::Up && self.machine.is_suspended() {
+        while self.host_state == HostState::Up && self.state_machine.is_suspended() {
             self.ensure_directories().await;
             if self.prerun(AllocOrigin::Rebooted).await.is_continue() {
                 self.apply_unconfirmed_inputs();

@@ -9,13 +9,13 @@ use std::task::Poll;
 
 use nomadd_model::{AllocatedResources, AllocationId, Node};
 
-use crate::allocation::shared::SharedAlloc;
+use crate::allocation::shared::SharedAllocState;
 
 /// The existing allocations of a node that has too little memory for them and a new one.
 #[derive(Debug)]
 pub struct MemoryGate {
     /// Each with its memory in MB.
-    existing: Vec<(Arc<SharedAlloc>, i64)>,
+    existing: Vec<(Arc<SharedAllocState>, i64)>,
     /// How much memory they may use together when the new allocation starts.
     available_mb: i64,
 }
@@ -25,7 +25,7 @@ impl MemoryGate {
     pub fn if_needed<'a>(
         node: &Node,
         new: &AllocatedResources,
-        existing: impl Iterator<Item = &'a Arc<SharedAlloc>>,
+        existing: impl Iterator<Item = &'a Arc<SharedAllocState>>,
     ) -> Option<Self> {
         let (total_mb, reserved_mb) = (node.node_resources.memory.memory_mb, node.reserved_resources.memory.memory_mb);
         let available_mb = total_mb
@@ -40,7 +40,7 @@ impl MemoryGate {
 
     /// The stopping allocations, one of which must exit first. Empty if there is enough memory, or if none is stopping:
     /// then the node has less than the servers assume, and waiting would not help.
-    pub fn stopping_allocs(&self) -> Vec<&SharedAlloc> {
+    pub fn stopping_allocs(&self) -> Vec<&SharedAllocState> {
         if self.has_enough_memory() {
             return Vec::new();
         }
@@ -56,14 +56,14 @@ impl MemoryGate {
     }
 
     /// The allocations that are not terminal.
-    fn active_allocs(&self) -> impl Iterator<Item = &(Arc<SharedAlloc>, i64)> {
+    fn active_allocs(&self) -> impl Iterator<Item = &(Arc<SharedAllocState>, i64)> {
         self.existing.iter().filter(|(alloc, _)| !alloc.runner.is_closed())
     }
 }
 
 /// The memory that an allocation needs in addition to the active ones. One that has not started reuses the memory of
 /// its predecessors, and needs none if it was stopped.
-fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, memory_by_alloc: &BTreeMap<AllocationId, i64>) -> i64 {
+fn additional_memory(alloc: &SharedAllocState, memory_mb: i64, memory_by_alloc: &BTreeMap<AllocationId, i64>) -> i64 {
     let view = alloc.lock();
     let assignment = &view.assigned.allocation;
     if view.has_directories {
@@ -81,7 +81,7 @@ fn additional_memory(alloc: &SharedAlloc, memory_mb: i64, memory_by_alloc: &BTre
 
 /// Whether an allocation is stopping and may still use memory: the servers stopped it, or know that it failed while
 /// other tasks still run.
-fn is_stopping(alloc: &SharedAlloc) -> bool {
+fn is_stopping(alloc: &SharedAllocState) -> bool {
     let view = alloc.lock();
     view.has_directories
         && (view.assigned.allocation.desired_status.is_terminal() || view.client_state.client_status.is_terminal())
@@ -103,7 +103,7 @@ fn total_memory_mb(resources: &AllocatedResources) -> i64 {
 }
 
 /// Waits until one of the allocations is terminal.
-pub async fn wait_for_any(allocs: &[&SharedAlloc]) {
+pub async fn wait_for_any(allocs: &[&SharedAllocState]) {
     let mut closed_futures: Vec<_> = allocs.iter().map(|alloc| Box::pin(alloc.runner.closed())).collect();
     poll_fn(|context| match closed_futures.iter_mut().any(|closed| closed.as_mut().poll(context).is_ready()) {
         true => Poll::Ready(()),
@@ -140,13 +140,13 @@ mod tests {
         number: u8,
         memory_mb: i64,
         desired: DesiredStatus,
-    ) -> (Arc<SharedAlloc>, mpsc::Receiver<RunnerMessage>) {
+    ) -> (Arc<SharedAllocState>, mpsc::Receiver<RunnerMessage>) {
         let id = AllocationId([number; 16]);
         let allocated_resources = Arc::new(resources(&[("t", memory_mb)]));
         let allocation = Allocation { id, desired_status: desired, allocated_resources, ..Allocation::default() };
         let (runner, inbox) = mpsc::channel(1);
         let directory = AllocationDirectory::new(Path::new("/nowhere"), id);
-        let shared = SharedAlloc::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
+        let shared = SharedAllocState::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
         shared.lock().has_directories = true;
         (Arc::new(shared), inbox)
     }

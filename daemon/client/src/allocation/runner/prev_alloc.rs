@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_driver::Registry;
-use nomadd_model::{AllocatedResources, Allocation, AllocationId, Task, TaskGroup, TaskStatus, Text};
+use nomadd_model::{AllocatedResources, Allocation, AllocationId, SharedStr, Task, TaskGroup, TaskStatus};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_text::error_chain;
 
 use super::AllocRunner;
 use super::memory_gate::{self, MemoryGate};
 use crate::allocation::disk_migration::{self, MigrationError, MigrationParams};
-use crate::allocation::machine::AllocationInput;
 use crate::allocation::rules::LifecycleRole;
-use crate::allocation::shared::{FileHold, RequestError, RunnerMessage, SharedAlloc, job_and_group};
+use crate::allocation::shared::{FileAccessGuard, RequestError, RunnerMessage, SharedAllocState, job_and_group};
+use crate::allocation::state_machine::AllocationInput;
 use crate::allocation::sticky_disk;
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, DirAccess};
@@ -37,7 +37,7 @@ type PrepareError = Box<dyn Error + Send + Sync>;
 #[derive(Debug, Default)]
 pub struct StartBarrier {
     /// Stopping allocations on this node whose ports and memory the new one gets.
-    pub stopping: Vec<Arc<SharedAlloc>>,
+    pub stopping: Vec<Arc<SharedAllocState>>,
     /// Set if the node has too little memory for the existing allocations and the new one.
     pub memory_gate: Option<MemoryGate>,
     /// The predecessor, if it is on another node and may still write to the volumes.
@@ -50,7 +50,7 @@ pub struct StartBarrier {
 #[derive(Debug)]
 pub enum Predecessor {
     /// On this node, followed by its own predecessors. It is also in [`StartBarrier::stopping`].
-    Local(Vec<(Arc<SharedAlloc>, FileHold)>),
+    Local(Vec<(Arc<SharedAllocState>, FileAccessGuard)>),
     /// On another node, or garbage collected.
     Remote(AllocationId),
 }
@@ -221,7 +221,7 @@ impl AllocRunner {
 
     async fn try_prepare(&mut self, inherited_dir: Option<AllocationDirectory>) -> Result<(), PrepareError> {
         let (shared, store) = (Arc::clone(&self.shared), self.context.store.clone());
-        let (assigned, progress) = (Arc::clone(&self.assigned), self.machine.to_stored());
+        let (assigned, progress) = (Arc::clone(&self.assigned), self.state_machine.to_stored());
         self.last_persisted = Some(progress.clone());
         let access = dir_access(&assigned);
         // A stopped allocation without inherited files gets no directories, or its successor would look for the files
@@ -315,7 +315,7 @@ impl AllocRunner {
                 self.publish_state();
                 self.report();
             }
-            RunnerMessage::RestartRequest(_, reply) if self.machine.is_done() => {
+            RunnerMessage::RestartRequest(_, reply) if self.state_machine.is_done() => {
                 drop(reply.send(Err(RequestError::ShouldNotRun)))
             }
             // No task is running. The caller may have disconnected.
@@ -361,10 +361,10 @@ impl AllocRunner {
 }
 
 /// The task event of an allocation that waits for `blocker` to stop. Only poststop tasks have no time limit, so they are named.
-fn waiting_message(blocker: &SharedAlloc) -> String {
+fn waiting_message(blocker: &SharedAllocState) -> String {
     let view = blocker.lock();
     let is_poststop =
-        |name: &Text| view.task(name).is_some_and(|task| LifecycleRole::for_task(task) == LifecycleRole::Poststop);
+        |name: &SharedStr| view.task(name).is_some_and(|task| LifecycleRole::for_task(task) == LifecycleRole::Poststop);
     let mut running = view.client_state.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Running);
     let message = format!("Waiting for allocation {} to stop", blocker.id);
     match running.find(|(name, _)| is_poststop(name)) {

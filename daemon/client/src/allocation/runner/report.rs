@@ -12,13 +12,13 @@ use crate::updates::Urgency;
 impl AllocRunner {
     /// Updates the state that other parts of the client read.
     pub(super) fn publish_state(&mut self) {
-        let (client_status, description) = self.machine.status();
+        let (client_status, description) = self.state_machine.status();
         let client_state = AllocationUpdate {
             id: self.shared.id,
             client_status,
             client_description: description.into(),
-            task_states: self.machine.task_states(),
-            deployment_status: self.machine.health().cloned(),
+            task_states: self.state_machine.task_states(),
+            deployment_status: self.state_machine.health().cloned(),
             network_status: self.network_status(),
             services: None,
             time: Time(0),
@@ -29,7 +29,7 @@ impl AllocRunner {
     /// Queues an update if the state has changed. A suspended allocation reports nothing, because the servers may have
     /// a newer status.
     pub(super) fn report(&mut self) {
-        if self.machine.is_suspended() && self.last_reported.is_none() {
+        if self.state_machine.is_suspended() && self.last_reported.is_none() {
             return;
         }
         let update = self.shared.lock().client_state.clone();

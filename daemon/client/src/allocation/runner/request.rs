@@ -1,13 +1,13 @@
 //! Restart and signal requests to a running allocation.
 
-use nomadd_model::{TaskEvent, TaskEventKind, Text, detail};
+use nomadd_model::{SharedStr, TaskEvent, TaskEventKind, detail};
 use nomadd_runtime::TaskKind;
 use nomadd_supervisor::{Handle, signals};
 use tokio::sync::oneshot;
 
 use super::AllocRunner;
-use crate::allocation::machine::AllocationInput;
 use crate::allocation::shared::{ReplySender, RequestError, RestartRequest, RunnerMessage, job_and_group};
+use crate::allocation::state_machine::AllocationInput;
 use crate::allocation::task::{Phase, TaskMachine};
 
 impl AllocRunner {
@@ -21,7 +21,9 @@ impl AllocRunner {
             RestartRequest::RunningTasks | RestartRequest::ByHook(..) => delay.0 > 0,
             RestartRequest::Task(_) => false,
         });
-        let Some(delay) = delay.filter(|_| !self.machine.is_stopping()) else { return self.restart(request, reply) };
+        let Some(delay) = delay.filter(|_| !self.state_machine.is_stopping()) else {
+            return self.restart(request, reply);
+        };
         if delay.0 > 0 {
             let event =
                 TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with_detail(detail::DELAY, delay.as_nanos());
@@ -43,12 +45,12 @@ impl AllocRunner {
     /// Restarts tasks, and replies when the old processes have exited. Scripts use that for rolling restarts, and would
     /// otherwise mistake an old process for the new one.
     pub(super) fn restart(&mut self, request: RestartRequest, mut reply: ReplySender) {
-        let tasks = self.machine.tasks();
+        let tasks = self.state_machine.tasks();
         let rejection = match &request {
             RestartRequest::Task(task) if !tasks.contains_key(task) => {
                 Some(RequestError::UnknownTask(task.to_string()))
             }
-            _ if self.machine.is_stopping() => Some(RequestError::ShouldNotRun),
+            _ if self.state_machine.is_stopping() => Some(RequestError::ShouldNotRun),
             RestartRequest::Task(task) if tasks.get(task).is_none_or(|task| !is_running_or_restarting(task)) => {
                 Some(RequestError::NotRunning)
             }
@@ -80,15 +82,15 @@ impl AllocRunner {
     }
 
     /// The processes of the tasks that match the filter.
-    fn running_handles(&self, predicate: impl Fn(&Text) -> bool) -> Vec<(Text, Handle)> {
+    fn running_handles(&self, predicate: impl Fn(&SharedStr) -> bool) -> Vec<(SharedStr, Handle)> {
         let view = self.shared.lock();
         let running = view.running.iter().filter(|(name, _)| predicate(name));
         running.map(|(name, running)| (name.clone(), running.handle.clone())).collect()
     }
 
-    pub(super) fn signal(&mut self, task: Option<&Text>, signal: &str, reply: ReplySender) {
+    pub(super) fn signal(&mut self, task: Option<&SharedStr>, signal: &str, reply: ReplySender) {
         let running = self.running_handles(|name| task.is_none_or(|task| task == name));
-        if let Some(task) = task.filter(|task| !self.machine.tasks().contains_key(*task)) {
+        if let Some(task) = task.filter(|task| !self.state_machine.tasks().contains_key(*task)) {
             drop(reply.send(Err(RequestError::UnknownTask(task.to_string()))));
             return;
         }

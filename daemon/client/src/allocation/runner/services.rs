@@ -94,7 +94,7 @@ impl AllocRunner {
     /// The services whose checks keep the allocation from being healthy, including those that are yet to be registered.
     pub(super) fn unhealthy_services(&self) -> Vec<String> {
         let affects_health = |owner: &ServiceOwner| {
-            let task = owner.as_ref().and_then(|task| self.machine.tasks().get(task));
+            let task = owner.as_ref().and_then(|task| self.state_machine.tasks().get(task));
             task.is_none_or(|task| !task.is_dead() && task.rules().role != LifecycleRole::Poststop)
         };
         let registry = self.shared.services();

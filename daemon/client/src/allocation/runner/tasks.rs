@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use nomadd_model::Text;
+use nomadd_model::SharedStr;
 use nomadd_supervisor::Handle;
 
 use super::AllocRunner;
 use crate::allocation::limits::kill_signal;
-use crate::allocation::machine::TaskAction;
 use crate::allocation::shared::find_task;
+use crate::allocation::state_machine::TaskAction;
 use crate::allocation::task::{Action, Phase};
 use crate::allocation::task_runner::TaskControl;
 
@@ -16,7 +16,7 @@ use crate::allocation::task_runner::TaskControl;
 const SIGINT: i32 = 2;
 
 impl AllocRunner {
-    pub(super) fn spawn_task_runner(&mut self, name: &Text, adopted: Option<Handle>) {
+    pub(super) fn spawn_task_runner(&mut self, name: &SharedStr, adopted: Option<Handle>) {
         let control = TaskControl::spawn(&self.background_tasks, &self.context, &self.shared, name, adopted);
         self.task_runners.insert(name.clone(), control);
     }
@@ -29,7 +29,7 @@ impl AllocRunner {
             }
         }
         for (name, control) in &self.task_runners {
-            let Some(task) = self.machine.tasks().get(name) else { continue };
+            let Some(task) = self.state_machine.tasks().get(name) else { continue };
             control.modify_desired(|desired| {
                 for TaskAction { action, .. } in actions.iter().filter(|action| action.task == *name) {
                     match action {
@@ -49,14 +49,14 @@ impl AllocRunner {
     }
 
     /// How often a task was restarted.
-    pub(super) fn restart_count(&self, task: &Text) -> u64 {
-        self.machine.tasks().get(task).map_or(0, |task| task.state().restarts)
+    pub(super) fn restart_count(&self, task: &SharedStr) -> u64 {
+        self.state_machine.tasks().get(task).map_or(0, |task| task.state().restarts)
     }
 
     /// The signal that stops a task, and its kill timeout.
-    pub(super) fn kill_config(&self, name: &Text) -> (i32, Duration) {
+    pub(super) fn kill_config(&self, name: &SharedStr) -> (i32, Duration) {
         let signal = find_task(&self.assigned, name).and_then(|task| kill_signal(task).ok()).unwrap_or(SIGINT);
-        let timeout = self.machine.tasks().get(name).map(|task| task.rules().kill_timeout.to_std());
+        let timeout = self.state_machine.tasks().get(name).map(|task| task.rules().kill_timeout.to_std());
         (signal, timeout.unwrap_or_default())
     }
 }

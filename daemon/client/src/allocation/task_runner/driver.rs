@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_driver::docker::DriverEvent;
-use nomadd_driver::{Launch, Registry, SignalSource, TaskContext};
-use nomadd_model::{Text, Time};
+use nomadd_driver::{KillSignalOrigin, LaunchSpec, Registry, TaskContext};
+use nomadd_model::{SharedStr, Time};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_supervisor::{Handle, Labels, LogSpec, TaskHandleId, users};
 use nomadd_text::error_chain;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::process;
 use crate::allocation::limits::{allowed_cores, cpu_shares, kill_signal, task_limits};
-use crate::allocation::shared::{SharedAlloc, find_task, job_and_group};
+use crate::allocation::shared::{SharedAllocState, find_task, job_and_group};
 use crate::allocation::task::{Recoverability, StartFailure, StartStep, TaskExit};
 use crate::allocation::{network, task_env};
 use crate::context::Context;
@@ -35,8 +35,8 @@ pub struct Attempt {
 /// Starts the process of a task. The returned warnings list what the host does not provide or enforce.
 pub async fn start(
     context: &Arc<Context>,
-    shared: &SharedAlloc,
-    name: &Text,
+    shared: &SharedAllocState,
+    name: &SharedStr,
     mut start: TaskStart,
     attempt: Attempt,
 ) -> Result<(Handle, Vec<String>), StartFailure> {
@@ -68,19 +68,21 @@ pub async fn start(
         Err(error) => return Err(StartFailure::new(StartStep::Driver, error, Recoverability::Recoverable)),
     };
     // This comes after the driver's preparation, because its configuration may add limits.
-    if let Launch::Process(process) | Launch::VirtualMachine(process) | Launch::Container(process, _) = &mut launch {
+    if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) | LaunchSpec::Container(process, _) =
+        &mut launch
+    {
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
         warnings.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
     }
     // A container joins the namespace by itself.
-    if let Launch::Process(process) | Launch::VirtualMachine(process) = &mut launch
+    if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) = &mut launch
         && process.container.is_none()
     {
         process.network =
             network::current_attachment(context, &assigned).and_then(|alloc_network| alloc_network.namespace.clone());
     }
     match (launch, attempt.resumed_from) {
-        (Launch::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), warnings)),
+        (LaunchSpec::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), warnings)),
         (launch, _) => match launch.start(&*context.supervisor, &context.runtime).await {
             Ok(handle) => Ok((handle, warnings)),
             Err(error) => {
@@ -96,8 +98,8 @@ pub async fn start(
 /// Builds the driver's input for a task.
 fn task_context(
     context: &Context,
-    shared: &SharedAlloc,
-    name: &Text,
+    shared: &SharedAllocState,
+    name: &SharedStr,
     start: TaskStart,
     restarts: u64,
 ) -> Result<TaskContext, StartFailure> {
@@ -138,17 +140,17 @@ fn task_context(
         },
         state_directory: context.store.executor_dir(shared.id, name),
         kill_signal: kill_signal(task)?,
-        signal_source: if task.kill_signal.is_empty() { SignalSource::Driver } else { SignalSource::Job },
+        kill_signal_origin: if task.kill_signal.is_empty() { KillSignalOrigin::Driver } else { KillSignalOrigin::Job },
         kill_timeout: task.kill_timeout.min(context.config.max_kill_timeout).to_std(),
     })
 }
 
 /// The owner of a task's directories. A user that does not exist is reported when the process starts.
-fn directory_owner(launch: &Launch) -> Option<Owner> {
+fn directory_owner(launch: &LaunchSpec) -> Option<Owner> {
     let spec = match launch {
-        Launch::Container(..) => return Some(Owner::Container),
-        Launch::Process(spec) | Launch::VirtualMachine(spec) => spec,
-        Launch::Mock(_) => return None,
+        LaunchSpec::Container(..) => return Some(Owner::Container),
+        LaunchSpec::Process(spec) | LaunchSpec::VirtualMachine(spec) => spec,
+        LaunchSpec::Mock(_) => return None,
     };
     let user = |uid, gid| Some(Owner::User { uid, gid });
     match (&spec.container, &spec.user) {
@@ -159,7 +161,7 @@ fn directory_owner(launch: &Launch) -> Option<Owner> {
 }
 
 /// Wraps the handle of an adopted process as the task's driver would have.
-pub fn recover_task(context: &Context, shared: &SharedAlloc, name: &str, handle: Handle) -> Handle {
+pub fn recover_task(context: &Context, shared: &SharedAllocState, name: &str, handle: Handle) -> Handle {
     let assigned = shared.assigned();
     let id = handle_id(&assigned, name);
     context.drivers.recover_task(driver_of(&assigned, name), &id, handle, &shared.directory.task(name).root)
@@ -168,7 +170,7 @@ pub fn recover_task(context: &Context, shared: &SharedAlloc, name: &str, handle:
 /// Waits for a task to exit, while its driver monitors it.
 pub async fn wait_exit(
     context: &Context,
-    shared: &SharedAlloc,
+    shared: &SharedAllocState,
     name: &str,
     handle: &Handle,
     emit: impl Fn(DriverEvent),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nomadd_driver::docker::DriverEvent;
 use nomadd_runtime::Backoff;
-use nomadd_supervisor::{ExitStatus, Handle, SignalError, TaskConditions};
+use nomadd_supervisor::{ExitStatus, Handle, SignalError, TaskWarnings};
 
 use crate::allocation::task::TaskExit;
 
@@ -58,30 +58,30 @@ async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Durati
 
 /// Waits for a process to exit, and emits an event for each new warning condition meanwhile.
 pub async fn wait_exit(handle: &Handle, emit: impl Fn(DriverEvent)) -> TaskExit {
-    let mut receiver = handle.conditions();
-    let mut previous = TaskConditions::default();
+    let mut receiver = handle.warnings();
+    let mut previous = TaskWarnings::default();
     loop {
         tokio::select! {
             status = handle.wait() => return from_exit_status(status),
             Ok(()) = receiver.changed() => {
-                let conditions = *receiver.borrow_and_update();
-                let stuck_message = (conditions.has_stuck_processes && !previous.has_stuck_processes).then(|| {
+                let warnings = *receiver.borrow_and_update();
+                let stuck_message = (warnings.has_stuck_processes && !previous.has_stuck_processes).then(|| {
                     "The main process has exited, but other processes are blocked in the kernel, for example on an \
                      unresponsive disk; the task stops when they exit or the host reboots"
                         .to_owned()
                 });
-                let log_loss = conditions.log_loss;
+                let log_loss = warnings.log_loss;
                 let loss_message = (log_loss != previous.log_loss).then(|| {
                     format!(
                         "{log_loss} of output could not be written to the log files so far: the disk is full, or the \
                          log directory is missing"
                     )
                 });
-                let pids_limit_message = (conditions.pids_exhausted && !previous.pids_exhausted).then(|| {
+                let pids_limit_message = (warnings.pids_exhausted && !previous.pids_exhausted).then(|| {
                     "The task has reached its limit of processes and threads: see pids_limit in its config block"
                         .to_owned()
                 });
-                previous = conditions;
+                previous = warnings;
                 stuck_message.into_iter().chain(pids_limit_message).chain(loss_message).for_each(|message| emit(DriverEvent { message, image: String::new() }));
             }
         }
@@ -137,8 +137,8 @@ mod tests {
         fn pid(&self) -> Option<i32> {
             Some(7)
         }
-        fn conditions(&self) -> watch::Receiver<TaskConditions> {
-            watch::channel(TaskConditions::default()).1
+        fn warnings(&self) -> watch::Receiver<TaskWarnings> {
+            watch::channel(TaskWarnings::default()).1
         }
         async fn destroy(&self) {}
     }

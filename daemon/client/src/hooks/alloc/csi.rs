@@ -180,7 +180,7 @@ struct VolumeRetry<'a> {
 
 impl<'a> VolumeRetry<'a> {
     fn new(alloc: &'a AllocHandle, subject: String) -> Self {
-        let backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&alloc.runtime().seeds, 0.25);
+        let backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&alloc.runtime().random, 0.25);
         Self { alloc, subject, reason: String::new(), backoff }
     }
 

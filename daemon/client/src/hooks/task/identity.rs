@@ -106,7 +106,7 @@ pub(super) async fn sign(task: &TaskHandle, name: &str) -> Redacted<String> {
 async fn acquire(task: &TaskHandle, block: &WorkloadIdentity) -> IdentityToken {
     let jwt = sign(task, &block.name).await;
     let (runtime, ttl) = (task.alloc().runtime(), block.ttl.to_std());
-    let renew_after = (ttl / 2 + runtime.seeds.jitter(ttl / 20)).max(MIN_RENEWAL_INTERVAL);
+    let renew_after = (ttl / 2 + runtime.random.jitter(ttl / 20)).max(MIN_RENEWAL_INTERVAL);
     IdentityToken {
         jwt,
         renew_at: (!ttl.is_zero()).then(|| crate::vault::saturating_add_duration(runtime.clock.now(), renew_after)),

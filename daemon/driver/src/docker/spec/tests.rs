@@ -233,14 +233,14 @@ fn cpu_hard_limit_caps_a_task_at_its_cpu() {
 fn image_stop_signal_applies_unless_the_job_sets_kill_signal() {
     let signal = |stop_signal: &str, signal_source| {
         let image = ImageConfig { stop_signal: stop_signal.to_owned(), ..ImageConfig::default() };
-        let customize_task = Box::new(move |task: &mut TaskContext| task.signal_source = signal_source);
+        let customize_task = Box::new(move |task: &mut TaskContext| task.kill_signal_origin = signal_source);
         Fixture { image, customize_task, ..with_config(json!({})) }.build_spec().map(|spec| spec.kill_signal)
     };
-    assert_eq!(signal("SIGQUIT", SignalSource::Driver), Ok(libc::SIGQUIT));
-    assert_eq!(signal("SIGRTMIN+3", SignalSource::Driver), Ok(37));
-    assert_eq!((signal("SIGQUIT", SignalSource::Job), signal("", SignalSource::Driver)), (Ok(2), Ok(2)));
+    assert_eq!(signal("SIGQUIT", KillSignalOrigin::Driver), Ok(libc::SIGQUIT));
+    assert_eq!(signal("SIGRTMIN+3", KillSignalOrigin::Driver), Ok(37));
+    assert_eq!((signal("SIGQUIT", KillSignalOrigin::Job), signal("", KillSignalOrigin::Driver)), (Ok(2), Ok(2)));
     assert!(
-        signal("SIGNOPE", SignalSource::Driver)
+        signal("SIGNOPE", KillSignalOrigin::Driver)
             .unwrap_err()
             .contains("its STOPSIGNAL \"SIGNOPE\" is not a valid signal")
     );

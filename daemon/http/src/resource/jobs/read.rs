@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Deployment, Evaluation, Job, JobAction, JobVersionsResponse, Text, diff};
-use nomadd_state::{JobKey, State, Table, WatchKey};
+use nomadd_model::{Deployment, Evaluation, Job, JobAction, JobVersionsResponse, SharedStr, diff};
+use nomadd_state::{NamespacedKey, State, Table, WatchKey};
 use serde_json::json;
 
 use crate::app::App;
@@ -22,7 +22,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     // This is the most frequent read, so the watch key is built only for a blocking query.
     let is_blocking = req.min_index()? > 0;
     let keys: Vec<_> =
-        is_blocking.then(|| WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))).into_iter().collect();
+        is_blocking.then(|| WatchKey::Job(NamespacedKey::new(&namespace, &SharedStr::from(id)))).into_iter().collect();
     let (meta, found) = blocking::query(app, &req, &keys, |state| {
         let found = state.job(&namespace, id);
         Ok((found.map_or_else(|| state.table_index(Table::Jobs), |job| job.modify_index), found.cloned()))
@@ -44,21 +44,25 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn summary(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
-    let (meta, found) =
-        blocking::query(app, &req, &[WatchKey::Summary(JobKey::new(&namespace, &Text::from(id)))], |state| {
+    let (meta, found) = blocking::query(
+        app,
+        &req,
+        &[WatchKey::Summary(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
+        |state| {
             Ok(match state.job_summary(&namespace, id) {
                 Some(summary) => (summary.modify_index, Some(view::summary(summary))),
                 None => (state.table_index(Table::Summaries), None),
             })
-        })
-        .await?;
+        },
+    )
+    .await?;
     response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/scale`: each group's allocation counts and scaling events.
 pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
-    let key = JobKey::new(&namespace, &Text::from(id));
+    let key = NamespacedKey::new(&namespace, &SharedStr::from(id));
     let keys = [WatchKey::Job(key.clone()), WatchKey::JobAllocations(key)];
     let (meta, found) = blocking::query(app, &req, &keys, |state| {
         let latest_events = state.scaling_events(&namespace, id).filter_map(|(_, events)| events.first());
@@ -79,8 +83,11 @@ pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let (namespace, all, parts) = (req.namespace(), req.flag("all")?, requested_parts(&req)?);
-    let (meta, stubs) =
-        blocking::query(app, &req, &[WatchKey::JobAllocations(JobKey::new(&namespace, &Text::from(id)))], |state| {
+    let (meta, stubs) = blocking::query(
+        app,
+        &req,
+        &[WatchKey::JobAllocations(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
+        |state| {
             let create_index = state.job(&namespace, id).map(|job| job.create_index);
             let stubs: Vec<_> = state
                 .allocations_by_job(&namespace, id)
@@ -91,8 +98,9 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
                 .collect();
             let index = stubs.iter().map(|allocation| allocation.modify_index).max();
             Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
-        })
-        .await?;
+        },
+    )
+    .await?;
     response::for_read(&req, &meta, &stubs)
 }
 
@@ -100,15 +108,19 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
-    let (meta, evaluations) =
-        blocking::query(app, &req, &[WatchKey::JobEvaluations(JobKey::new(&namespace, &Text::from(id)))], |state| {
+    let (meta, evaluations) = blocking::query(
+        app,
+        &req,
+        &[WatchKey::JobEvaluations(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
+        |state| {
             let mut evaluations: Vec<Evaluation> =
                 state.evaluations_by_job(&namespace, id).map(|evaluation| Evaluation::clone(evaluation)).collect();
             evaluations.sort_by_key(|evaluation| std::cmp::Reverse(evaluation.create_index));
             let index = evaluations.iter().map(|evaluation| evaluation.modify_index).max();
             Ok((index.unwrap_or_else(|| state.table_index(Table::Evaluations)), evaluations))
-        })
-        .await?;
+        },
+    )
+    .await?;
     response::for_read(&req, &meta, &evaluations)
 }
 
@@ -116,8 +128,11 @@ pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let (namespace, all) = (req.namespace(), req.flag("all")?);
-    let (meta, deployments) =
-        blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
+    let (meta, deployments) = blocking::query(
+        app,
+        &req,
+        &[WatchKey::JobDeployments(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
+        |state| {
             let create_index = state.job(&namespace, id).map(|job| job.create_index);
             let mut deployments: Vec<Deployment> = state
                 .deployments_by_job(&namespace, id)
@@ -129,8 +144,9 @@ pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             deployments.sort_by_key(|deployment| std::cmp::Reverse(deployment.create_index));
             let index = deployments.iter().map(|deployment| deployment.modify_index).max();
             Ok((index.unwrap_or_else(|| state.table_index(Table::Deployments)), deployments))
-        })
-        .await?;
+        },
+    )
+    .await?;
     response::for_read(&req, &meta, &deployments)
 }
 
@@ -138,14 +154,18 @@ pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
-    let (meta, found) =
-        blocking::query(app, &req, &[WatchKey::JobDeployments(JobKey::new(&namespace, &Text::from(id)))], |state| {
+    let (meta, found) = blocking::query(
+        app,
+        &req,
+        &[WatchKey::JobDeployments(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
+        |state| {
             Ok(match state.latest_deployment(&namespace, id) {
                 Some(deployment) => (deployment.modify_index, Some(Arc::clone(deployment))),
                 None => (state.table_index(Table::Deployments), None),
             })
-        })
-        .await?;
+        },
+    )
+    .await?;
     response::for_read(&req, &meta, &found.as_deref())
 }
 
@@ -157,7 +177,7 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let diff_version: Option<u64> = req.number("diff_version")?;
     let tag = req.text("diff_tag").to_owned();
     let (meta, found) =
-        blocking::query(app, &req, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::Job(NamespacedKey::new(&namespace, &SharedStr::from(id)))], |state| {
             let versions: Vec<Arc<Job>> = state.job_versions(&namespace, id).cloned().collect();
             // Tagging a version or marking it stable modifies an older version.
             let index = versions.iter().map(|job| job.modify_index).max();
@@ -198,7 +218,7 @@ pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
     let version: Option<u64> = req.number("version")?;
     let (meta, found) =
-        blocking::query(app, &req, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
+        blocking::query(app, &req, &[WatchKey::Job(NamespacedKey::new(&namespace, &SharedStr::from(id)))], |state| {
             let current = state.job(&namespace, id).map(|job| job.version);
             let version = version.or(current).unwrap_or_default();
             let found = state.job_submission(&namespace, id, version).map(|submission| {

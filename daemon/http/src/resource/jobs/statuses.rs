@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Job, JobStatusesRequest, Text};
-use nomadd_state::{JobKey, State, Table};
+use nomadd_model::{Job, JobStatusesRequest, SharedStr};
+use nomadd_state::{NamespacedKey, State, Table};
 use serde_json::Value;
 
 use crate::app::App;
@@ -76,7 +76,7 @@ struct Selector {
 /// The jobs on a page, and the index of their last change.
 #[derive(Clone, Debug)]
 pub struct Page {
-    jobs: Arc<Vec<JobKey>>,
+    jobs: Arc<Vec<NamespacedKey>>,
     /// The token of the next page.
     next_token: Option<String>,
     /// The index of the jobs table when the jobs were selected.
@@ -92,7 +92,7 @@ pub struct Page {
 
 impl Cacheable for Page {
     fn size(&self) -> usize {
-        self.jobs.len() * size_of::<JobKey>()
+        self.jobs.len() * size_of::<NamespacedKey>()
     }
 }
 
@@ -128,7 +128,7 @@ impl Selector {
     }
 
     /// Returns the jobs of the page, and the token of the next one.
-    fn select(&self, state: &State) -> Result<(Vec<JobKey>, Option<String>), ApiError> {
+    fn select(&self, state: &State) -> Result<(Vec<NamespacedKey>, Option<String>), ApiError> {
         let Self { request, scope, paging } = self;
         let mut found: Vec<&Arc<Job>> = if request.jobs.is_empty() {
             state.jobs().filter(|job| scope.includes(&job.namespace)).collect()
@@ -144,10 +144,10 @@ impl Selector {
             |job| format!("{}.{}.{}", job.modify_index, job.namespace, job.id),
             |token| {
                 let mut parts = token.splitn(3, '.');
-                Some((parts.next()?.parse().ok()?, Text::from(parts.next()?), Text::from(parts.next()?)))
+                Some((parts.next()?.parse().ok()?, SharedStr::from(parts.next()?), SharedStr::from(parts.next()?)))
             },
             |paging, job| paging.matches_filter(&***job, Job::FIELDS),
-            |job| JobKey::new(&job.namespace, &job.id),
+            |job| NamespacedKey::new(&job.namespace, &job.id),
         )
     }
 }
@@ -158,7 +158,7 @@ fn sort_key(job: &Job) -> (u64, &str, &str) {
 }
 
 /// The highest index of the data shown for a job.
-fn last_modify_index(state: &State, key: &JobKey) -> u64 {
+fn last_modify_index(state: &State, key: &NamespacedKey) -> u64 {
     let job = state.job(&key.namespace, &key.id).map(|job| job.modify_index);
     let deployment = state.latest_deployment(&key.namespace, &key.id).map(|deployment| deployment.modify_index);
     let allocations = state.allocations_by_job(&key.namespace, &key.id).map(|allocation| allocation.modify_index);

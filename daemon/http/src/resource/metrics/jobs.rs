@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{JobStatus, JobSummary, Text};
+use nomadd_model::{JobStatus, JobSummary, SharedStr};
 use nomadd_state::State;
 
 use super::gauges;
@@ -64,10 +64,10 @@ fn group_gauges(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
 }
 
 /// The labels for the parent of a dispatched or periodic job, parsed from its ID.
-fn parent_labels(id: &str) -> Option<[(&'static str, Text); 2]> {
+fn parent_labels(id: &str) -> Option<[(&'static str, SharedStr); 2]> {
     let split_at_marker = |marker: &str, name: &'static str| {
         let (parent, child_id) = id.split_once(marker)?;
-        Some([("parent_id", Text::from(parent)), (name, Text::from(child_id))])
+        Some([("parent_id", SharedStr::from(parent)), (name, SharedStr::from(child_id))])
     };
     split_at_marker("/dispatch-", "dispatch_id").or_else(|| split_at_marker("/periodic-", "periodic_id"))
 }
@@ -101,7 +101,7 @@ mod tests {
         let running = samples.iter().find(|gauge| gauge.name == "nomad.nomad.job_summary.running");
         let labels = ["etl/dispatch-17", "g", "default", "etl", "17"];
         let names = ["job", "task_group", "namespace", "parent_id", "dispatch_id"];
-        let expected: Vec<(&str, Text)> = names.into_iter().zip(labels.map(Text::from)).collect();
+        let expected: Vec<(&str, SharedStr)> = names.into_iter().zip(labels.map(SharedStr::from)).collect();
         assert_eq!((samples.len(), running.map(|gauge| (gauge.value, &*gauge.labels))), (7, Some((3.0, &expected))));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nomadd_client::Client;
 use nomadd_model::{AllocatedTaskResources, ClientStatus, HostStats, Node, ResourceUsage};
-use nomadd_state::{Capacity, Footprint};
+use nomadd_state::{Capacity, ResourceFootprint};
 use tokio::time::Instant;
 
 use super::gauges;
@@ -24,7 +24,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
     }
     let deadline = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
-    let mut allocated = Footprint::default();
+    let mut allocated = ResourceFootprint::default();
     for assigned in client.assignments() {
         let allocation = &assigned.allocation;
         let Ok(status) = client.allocation_status(allocation.id) else { continue };
@@ -38,7 +38,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
             continue;
         }
         let resources = &allocation.allocated_resources;
-        let footprint = Footprint::from_resources(resources);
+        let footprint = ResourceFootprint::from_resources(resources);
         allocated.cpu_shares += footprint.cpu_shares;
         allocated.memory_mb += footprint.memory_mb;
         allocated.memory_max_mb += footprint.memory_max_mb;
@@ -89,7 +89,7 @@ fn with_label(labels: &Labels, name: &'static str, value: &str) -> Labels {
     Arc::new(labels.iter().cloned().chain([(name, value.into())]).collect())
 }
 
-fn resource_gauges(capacity: &Capacity, allocated: &Footprint, labels: &Labels) -> [Gauge; 7] {
+fn resource_gauges(capacity: &Capacity, allocated: &ResourceFootprint, labels: &Labels) -> [Gauge; 7] {
     gauges(
         labels,
         [
@@ -194,7 +194,7 @@ fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>
 
 #[cfg(test)]
 mod tests {
-    use nomadd_model::{CpuStats, HostCPUStats, HostDiskStats, HostMemoryStats, MemoryStats, Text};
+    use nomadd_model::{CpuStats, HostCPUStats, HostDiskStats, HostMemoryStats, MemoryStats, SharedStr};
 
     use super::*;
 
@@ -224,7 +224,7 @@ mod tests {
         );
         assert_eq!(only_gauge(&samples, "nomad.client.host.cpu.idle"), Some((75.0, "cpu0")));
         assert_eq!(only_gauge(&samples, "nomad.client.host.disk.size"), Some((7.0, "/dev/vda")));
-        let label_prefix = [("datacenter", Text::from("dc1")), ("node_class", Text::from("none"))];
+        let label_prefix = [("datacenter", SharedStr::from("dc1")), ("node_class", SharedStr::from("none"))];
         assert!(samples.iter().all(|gauge| gauge.labels.starts_with(&label_prefix)));
     }
 
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn allocated_resources_are_subtracted_from_unallocated() {
         let capacity = Capacity { cpu_shares: 1000, memory_mb: 512, ..Capacity::default() };
-        let allocated = Footprint { cpu_shares: 100, memory_mb: 128, ..Footprint::default() };
+        let allocated = ResourceFootprint { cpu_shares: 100, memory_mb: 128, ..ResourceFootprint::default() };
         let samples = resource_gauges(&capacity, &allocated, &Labels::default());
         assert_eq!(only_gauge(&samples, "nomad.client.allocated.cpu"), Some((100.0, "")));
         assert_eq!(only_gauge(&samples, "nomad.client.unallocated.memory"), Some((384.0, "")));

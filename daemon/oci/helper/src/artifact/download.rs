@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use nomadd_oci::artifact::{ArtifactEvent, ArtifactRequest};
-use nomadd_taskconfig::artifact::{Checksum, Format, Getter, Mode, Source, Sum, percent_decode};
+use nomadd_taskconfig::artifact::{Checksum, Format, Getter, HashValue, Mode, Source, percent_decode};
 use rustix::process::Signal;
 
 use super::transfer::{self, Transfer};
@@ -14,16 +14,16 @@ use super::{RESULT, disk_failure, extract, git, http, s3, sandbox};
 use crate::process::{self, Failure};
 
 /// The file that a single-file download is saved to.
-pub const FILE: &str = "download";
+pub const DOWNLOAD_FILE: &str = "download";
 /// The directory that holds a downloaded directory or the contents of an archive.
-pub const TREE: &str = "tree";
+pub const EXTRACT_DIR: &str = "tree";
 
 /// The kind of result that a getter produced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum DownloadKind {
-    /// [`FILE`].
+    /// [`DOWNLOAD_FILE`].
     File,
-    /// [`TREE`].
+    /// [`EXTRACT_DIR`].
     Tree,
 }
 
@@ -86,7 +86,7 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKin
         Some(Checksum::List(url)) => {
             let list = http::fetch_checksum_file(&client, url, request, source).await?;
             let missing = || Failure::recoverable(format!("its checksum file has no entry for {:?}", source.basename));
-            Some(Sum::find_in_list(&list, &source.basename).ok_or_else(missing)?)
+            Some(HashValue::find_in_list(&list, &source.basename).ok_or_else(missing)?)
         }
     };
     let mut transfer = Transfer::new(&request.config)?;
@@ -94,14 +94,14 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKin
         Getter::S3 => s3::fetch(&client, request, source, &mut transfer).await?,
         _ => http::fetch(&client, request, source, &mut transfer).await.map(|()| DownloadKind::File)?,
     };
-    expected.map_or(Ok(()), |sum| transfer::verify_checksum(Path::new(FILE), &sum))?;
+    expected.map_or(Ok(()), |sum| transfer::verify_checksum(Path::new(DOWNLOAD_FILE), &sum))?;
     Ok(kind)
 }
 
 /// Moves the fetched content to [`RESULT`], applying the mode and the subdirectory.
 fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
     let disk_error = |error| disk_failure(&error);
-    let mut path = PathBuf::from(if kind == DownloadKind::File { FILE } else { TREE });
+    let mut path = PathBuf::from(if kind == DownloadKind::File { DOWNLOAD_FILE } else { EXTRACT_DIR });
     for pattern in &source.subdirectory {
         let mut candidates = children(&path)
             .filter(|child| child.file_name().is_some_and(|name| glob_matches(pattern, &name.to_string_lossy())));

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use nomadd_oci::artifact::ArtifactConfig;
 use nomadd_taskconfig::artifact::{Compression, Format};
 
-use super::download::{FILE, TREE};
+use super::download::{DOWNLOAD_FILE, EXTRACT_DIR};
 use super::{disk_failure, transfer};
 use crate::archive::{Archive, EntryKind};
 use crate::process::Failure;
@@ -26,16 +26,16 @@ const MAX_LINK_TARGET_BYTES: u64 = 4096;
 /// The bytes allowed per entry for tar headers and padding.
 const HEADER_ALLOWANCE: u64 = 16 << 10;
 
-/// Replaces [`FILE`] by its content, or for an archive by [`TREE`].
+/// Replaces [`DOWNLOAD_FILE`] by its content, or for an archive by [`EXTRACT_DIR`].
 pub fn extract(format: Format, config: &ArtifactConfig) -> Result<(), Failure> {
     let disk_error = |error| disk_failure(&error);
-    let input = BufReader::with_capacity(256 << 10, File::open(FILE).map_err(disk_error)?);
-    fs::remove_file(FILE).and_then(|()| fs::create_dir(TREE)).map_err(disk_error)?;
+    let input = BufReader::with_capacity(256 << 10, File::open(DOWNLOAD_FILE).map_err(disk_error)?);
+    fs::remove_file(DOWNLOAD_FILE).and_then(|()| fs::create_dir(EXTRACT_DIR)).map_err(disk_error)?;
     let mut extractor =
         Extractor { config, space: transfer::space_monitor()?, bytes: 0, entries: 0, buffer: vec![0; 256 << 10] };
     match format {
         Format::Single(compression) => {
-            extractor.write_file(Path::new(FILE), decompress(input, Some(compression)), 0o644, None)
+            extractor.write_file(Path::new(DOWNLOAD_FILE), decompress(input, Some(compression)), 0o644, None)
         }
         Format::Tar(compression) => extractor.extract_tar(decompress(input, compression)),
         Format::Zip => extractor.extract_zip(input),
@@ -117,7 +117,7 @@ impl Extractor<'_> {
                 }
                 EntryKind::Symlink => create_symlink(&name, &entry.link_target)?,
                 EntryKind::HardLink => {
-                    let target = Path::new(TREE).join(entry_path(&entry.link_target)?);
+                    let target = Path::new(EXTRACT_DIR).join(entry_path(&entry.link_target)?);
                     if target.ancestors().any(Path::is_symlink) || !target.is_file() {
                         return Err(entry_rejected(
                             &name,
@@ -170,7 +170,7 @@ impl Extractor<'_> {
     fn prepare_entry(&mut self, name: &Path, is_directory: bool) -> Result<PathBuf, Failure> {
         let disk_error = |error| disk_failure(&error);
         self.count_entry()?;
-        let mut path = PathBuf::from(TREE);
+        let mut path = PathBuf::from(EXTRACT_DIR);
         for part in name.parent().unwrap_or(Path::new("")) {
             path.push(part);
             match fs::symlink_metadata(&path) {
@@ -226,6 +226,6 @@ fn create_directory(path: &Path, mode: u32) -> Result<(), Failure> {
 }
 
 fn create_symlink(name: &Path, target: &[u8]) -> Result<(), Failure> {
-    symlink(OsStr::from_bytes(target), Path::new(TREE).join(name))
+    symlink(OsStr::from_bytes(target), Path::new(EXTRACT_DIR).join(name))
         .map_err(|error| entry_rejected(name, &error.to_string()))
 }

@@ -15,7 +15,7 @@ use nomadd_taskconfig::artifact::Source;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
-use super::download::{TREE, children};
+use super::download::{EXTRACT_DIR, children};
 use super::transfer::{self, ProgressReporter};
 use super::{disk_failure, http};
 use crate::process::{Failure, excerpt};
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of the end of git's error output is kept, in bytes.
 const MAX_STDERR_BYTES: usize = 8 << 10;
 
-/// Clones the source to [`TREE`], with its submodules.
+/// Clones the source to [`EXTRACT_DIR`], with its submodules.
 pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
     let (url, environment) = url_and_environment(request, source)?;
     let git = Git { environment };
@@ -34,23 +34,25 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
         let depth = depth.as_deref();
         let clone_args = ["clone", "--quiet"].into_iter().chain(depth);
         match source.options.get("ref").map(String::as_str) {
-            None => git.run(clone_args.chain(["--", &url, TREE])).await?,
+            None => git.run(clone_args.chain(["--", &url, EXTRACT_DIR])).await?,
             Some(name) if depth.is_some() => {
                 // Unlike `clone --branch`, this takes a commit as well.
-                git.run(["init", "--quiet", TREE]).await?;
-                git.run(["-C", TREE, "remote", "add", "origin", "--", &url]).await?;
-                git.run(["-C", TREE, "fetch", "--quiet"].into_iter().chain(depth).chain(["origin", "--", name]))
+                git.run(["init", "--quiet", EXTRACT_DIR]).await?;
+                git.run(["-C", EXTRACT_DIR, "remote", "add", "origin", "--", &url]).await?;
+                git.run(["-C", EXTRACT_DIR, "fetch", "--quiet"].into_iter().chain(depth).chain(["origin", "--", name]))
                     .await?;
-                git.run(["-C", TREE, "checkout", "--quiet", "FETCH_HEAD", "--"]).await?;
+                git.run(["-C", EXTRACT_DIR, "checkout", "--quiet", "FETCH_HEAD", "--"]).await?;
             }
             Some(name) => {
-                git.run(clone_args.chain(["--no-checkout", "--", &url, TREE])).await?;
-                git.run(["-C", TREE, "checkout", "--quiet", name, "--"]).await?;
+                git.run(clone_args.chain(["--no-checkout", "--", &url, EXTRACT_DIR])).await?;
+                git.run(["-C", EXTRACT_DIR, "checkout", "--quiet", name, "--"]).await?;
             }
         }
-        if std::path::Path::new(TREE).join(".gitmodules").exists() {
-            git.run(["-C", TREE, "submodule", "--quiet", "update", "--init", "--recursive"].into_iter().chain(depth))
-                .await?;
+        if std::path::Path::new(EXTRACT_DIR).join(".gitmodules").exists() {
+            git.run(
+                ["-C", EXTRACT_DIR, "submodule", "--quiet", "update", "--init", "--recursive"].into_iter().chain(depth),
+            )
+            .await?;
         }
         Ok(())
     };
@@ -120,7 +122,7 @@ fn write_ssh_key(encoded: &str) -> Result<(), Failure> {
 }
 
 fn size_of_tree() -> u64 {
-    let (mut bytes, mut pending) = (0_u64, vec![PathBuf::from(TREE)]);
+    let (mut bytes, mut pending) = (0_u64, vec![PathBuf::from(EXTRACT_DIR)]);
     while let Some(path) = pending.pop() {
         bytes = bytes.saturating_add(path.symlink_metadata().map_or(0, |metadata| metadata.len()));
         pending.extend(children(&path));

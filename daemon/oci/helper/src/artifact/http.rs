@@ -8,7 +8,7 @@ use nomadd_taskconfig::artifact::{Source, SourceError, percent_decode};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, LOCATION, USER_AGENT};
 use reqwest::{Client, Response, Url};
 
-use super::download::FILE;
+use super::download::DOWNLOAD_FILE;
 use super::transfer::Transfer;
 use crate::process::Failure;
 use crate::tls::{self, TlsSettings};
@@ -27,7 +27,7 @@ pub fn build_client(insecure: bool) -> Result<Client, Failure> {
     builder.redirect(reqwest::redirect::Policy::none()).build().map_err(|error| request_failure(&error))
 }
 
-/// Downloads the source to [`FILE`].
+/// Downloads the source to [`DOWNLOAD_FILE`].
 pub async fn fetch(
     client: &Client,
     request: &ArtifactRequest,
@@ -37,7 +37,7 @@ pub async fn fetch(
     let url = parse_url(&source.url)?;
     let response = get(client, url.clone(), &url, &headers(request)?).await?;
     transfer.set_total_size(response.content_length())?;
-    transfer.save(response, Path::new(FILE)).await
+    transfer.save(response, Path::new(DOWNLOAD_FILE)).await
 }
 
 /// Downloads the checksum file that the option `checksum` names.

@@ -10,7 +10,7 @@ use nomadd_taskconfig::artifact::{Mode, Source, percent_decode, percent_encode};
 use reqwest::{Client, Response, StatusCode, Url};
 
 use self::sign::Credentials;
-use super::download::{DownloadKind, FILE, TREE};
+use super::download::{DOWNLOAD_FILE, DownloadKind, EXTRACT_DIR};
 use super::transfer::Transfer;
 use super::{disk_failure, extract, http};
 use crate::process::{Failure, excerpt};
@@ -19,7 +19,7 @@ use crate::tls;
 /// The size limit of a listing or an error body, in bytes.
 const MAX_DOCUMENT_BYTES: u64 = 16 << 20;
 
-/// Downloads the source to [`FILE`] or [`TREE`].
+/// Downloads the source to [`DOWNLOAD_FILE`] or [`EXTRACT_DIR`].
 pub async fn fetch(
     client: &Client,
     request: &ArtifactRequest,
@@ -45,7 +45,7 @@ pub async fn fetch(
         let response = bucket.get(&key, version.map(|version| ("versionId", version.as_str()))).await?;
         if response.status().is_success() {
             transfer.set_total_size(response.content_length())?;
-            return transfer.save(response, Path::new(FILE)).await.map(|()| DownloadKind::File);
+            return transfer.save(response, Path::new(DOWNLOAD_FILE)).await.map(|()| DownloadKind::File);
         }
         let is_final = is_object || ![StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&response.status());
         let failure = bucket.response_failure(response).await;
@@ -62,7 +62,8 @@ pub async fn fetch(
     }
     transfer.set_total_size(Some(objects.values().copied().fold(0, u64::saturating_add)))?;
     for key in objects.keys() {
-        let path = Path::new(TREE).join(extract::entry_path(key.strip_prefix(&prefix).unwrap_or(key).as_bytes())?);
+        let path =
+            Path::new(EXTRACT_DIR).join(extract::entry_path(key.strip_prefix(&prefix).unwrap_or(key).as_bytes())?);
         std::fs::create_dir_all(path.parent().unwrap_or(&path)).map_err(|error| disk_failure(&error))?;
         transfer.save(bucket.get_or_fail(key, None).await?, &path).await?;
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nomadd_oci::artifact::{ArtifactConfig, ArtifactEvent, ArtifactProgress};
-use nomadd_taskconfig::artifact::{Algorithm, Sum};
+use nomadd_taskconfig::artifact::{Algorithm, HashValue};
 use reqwest::Response;
 use sha2::digest::DynDigest;
 
@@ -93,7 +93,7 @@ impl Transfer {
 }
 
 /// Verifies a file's checksum.
-pub fn verify_checksum(path: &Path, sum: &Sum) -> Result<(), Failure> {
+pub fn verify_checksum(path: &Path, sum: &HashValue) -> Result<(), Failure> {
     let mut hasher: Box<dyn DynDigest> = match sum.algorithm {
         Algorithm::Md5 => Box::new(md5::Md5::default()),
         Algorithm::Sha1 => Box::new(sha1::Sha1::default()),

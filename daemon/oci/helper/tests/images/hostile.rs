@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nomadd_oci::Limits;
-use nomadd_oci::rootfs::{self, Layering};
+use nomadd_oci::rootfs::{self, LayerMode};
 use serde_json::json;
 
 use crate::build::{BuiltImage, GZIP_MEDIA_TYPE, LayerBuilder, build_image, gzip, single_layer_image};
@@ -120,7 +120,7 @@ async fn copy_preserves_hard_links() {
     }
     let manifest = fixture.pull(&fake.add_image("links", &single_layer_image(layer))).await.unwrap();
     let image = fixture.image(&manifest);
-    let rootfs = rootfs::create(&fixture.store, "x", &image, fixture.puller.helper(), Layering::Copy).unwrap();
+    let rootfs = rootfs::create(&fixture.store, "x", &image, fixture.puller.helper(), LayerMode::Copy).unwrap();
     let link = fs::metadata(rootfs.path.join("a/l199")).unwrap();
     assert_eq!((link.nlink(), link.ino()), (201, fs::metadata(rootfs.path.join("a/large")).unwrap().ino()));
     rootfs::release(&fixture.store, "x").unwrap();

@@ -34,7 +34,7 @@ fn assert_image_loaded(fixture: &TestStore, manifest: &Digest) {
         "x",
         &image,
         fixture.puller.helper(),
-        nomadd_oci::rootfs::Layering::Overlay,
+        nomadd_oci::rootfs::LayerMode::Overlay,
     );
     let files: Vec<String> = describe_tree(&rootfs.unwrap().path).into_keys().collect();
     nomadd_oci::rootfs::release(&fixture.store, "x").unwrap();

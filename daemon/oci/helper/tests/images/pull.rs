@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use nomadd_oci::rootfs::{self, Layering};
+use nomadd_oci::rootfs::{self, LayerMode};
 use nomadd_oci::{Digest, Progress};
 use serde_json::json;
 
@@ -119,7 +119,7 @@ async fn pulled_rootfs_matches_what_umoci_unpacks() {
     let image = fixture.image(&manifest);
     assert_eq!((image.config.cmd.as_slice(), image.config.user.as_str()), (&["/bin/sh".to_owned()][..], "33"));
     let expected = describe_tree(&expected);
-    for layering in [Layering::Overlay, Layering::Copy] {
+    for layering in [LayerMode::Overlay, LayerMode::Copy] {
         let rootfs = rootfs::create(&fixture.store, "a.task", &image, fixture.puller.helper(), layering).unwrap();
         assert_eq!(rootfs.layering, layering);
         assert_eq!(describe_tree(&rootfs.path), expected);
@@ -147,7 +147,7 @@ async fn owners_capabilities_and_opaque_directories_match_the_layers() {
     let second = LayerBuilder::new().directory("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
     let built_image = build_image(vec![first.gzip(), second.gzip()], GZIP_MEDIA_TYPE, json!({}));
     let manifest = fixture.pull(&fake.add_image("layers", &built_image)).await.unwrap();
-    for layering in [Layering::Overlay, Layering::Copy] {
+    for layering in [LayerMode::Overlay, LayerMode::Copy] {
         let rootfs =
             rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
         assert_eq!(rootfs.layering, layering);
@@ -167,7 +167,7 @@ async fn an_image_with_a_repeated_layer_is_mounted_as_an_overlay() {
     let middle = LayerBuilder::new().file("a", b"second").file("b", b"x").gzip();
     let built_image = build_image(vec![repeated.clone(), middle, repeated], GZIP_MEDIA_TYPE, json!({}));
     let manifest = fixture.pull(&fake.add_image("twice", &built_image)).await.unwrap();
-    for layering in [Layering::Overlay, Layering::Copy] {
+    for layering in [LayerMode::Overlay, LayerMode::Copy] {
         let rootfs =
             rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
         assert_eq!(rootfs.layering, layering);

@@ -57,10 +57,10 @@ impl TestStore {
         Self::with_helper(temp_dir, store, env!("CARGO_BIN_EXE_nomadd-image").into())
     }
 
-    pub fn with_helper(temp_dir: tempfile::TempDir, store: &Path, helper: PathBuf) -> Self {
+    pub fn with_helper(temp_dir: tempfile::TempDir, store: &Path, image_helper: PathBuf) -> Self {
         assert!(rustix::process::geteuid().is_root(), "these tests unpack images: run them as root");
         let store = Store::open(store).unwrap();
-        let puller = Puller::new(helper, store.clone());
+        let puller = Puller::new(image_helper, store.clone());
         Self { temp_dir, store, puller }
     }
 

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::disk::{Durability, RealDisk};
-use crate::testing::Scratch;
+use crate::testing::TempDir;
 use crate::types::{Entry, Proposal};
 
 const SEGMENT_BYTES: u64 = 4096;
 
-fn open(scratch: &Scratch) -> Result<(Segments, LogContents), LogError> {
+fn open(scratch: &TempDir) -> Result<(Segments, LogContents), LogError> {
     let disk = Arc::new(RealDisk { durability: Durability::NoSync });
     Segments::open(disk, &scratch.0, 7, SEGMENT_BYTES)
 }
@@ -20,7 +20,7 @@ fn entry(index: u64, size: usize) -> Change {
 }
 
 /// Writes entries 0, 1-3 and 4-5 in three batches. Returns the file and the end offset of each batch.
-fn write_three_batches(scratch: &Scratch) -> (PathBuf, Vec<u64>) {
+fn write_three_batches(scratch: &TempDir) -> (PathBuf, Vec<u64>) {
     let (mut log, contents) = open(scratch).unwrap();
     assert!(contents.last().is_none() && contents.vote.is_none());
     let mut ends = vec![log.end_offset];
@@ -45,7 +45,7 @@ fn last_index(contents: &LogContents) -> Option<u64> {
 
 #[test]
 fn write_torn_at_any_byte_is_truncated_and_the_log_stays_writable() {
-    let scratch = Scratch::new("torn");
+    let scratch = TempDir::new("torn");
     let (path, ends) = write_three_batches(&scratch);
     let intact = written_bytes(&path, &ends);
     for cut in ends[2]..ends[3] {
@@ -69,7 +69,7 @@ fn write_torn_at_any_byte_is_truncated_and_the_log_stays_writable() {
 
 #[test]
 fn bit_flip_before_the_last_batch_stops_the_server() {
-    let scratch = Scratch::new("flipped");
+    let scratch = TempDir::new("flipped");
     let (path, ends) = write_three_batches(&scratch);
     let intact = written_bytes(&path, &ends);
     for bit in 0..ends[3] * 8 {
@@ -93,7 +93,7 @@ fn bit_flip_before_the_last_batch_stops_the_server() {
 
 #[test]
 fn segments_roll_over_and_a_missing_or_truncated_one_is_reported() {
-    let scratch = Scratch::new("rolled");
+    let scratch = TempDir::new("rolled");
     let (mut log, _) = open(&scratch).unwrap();
     let vote = Vote::new_committed(3, crate::membership::ServerId(nomadd_model::NodeId([5; 16])));
     log.write(&[Change::Vote(vote), Change::Committed(log_id(1, 0))]).unwrap();
@@ -140,7 +140,7 @@ fn segments_roll_over_and_a_missing_or_truncated_one_is_reported() {
 
 #[test]
 fn failed_segment_removal_is_retried_before_later_segments() {
-    let scratch = Scratch::new("stuck");
+    let scratch = TempDir::new("stuck");
     let (mut log, _) = open(&scratch).unwrap();
     for index in 0..60 {
         log.write(&[entry(index, 500)]).unwrap();
@@ -161,7 +161,7 @@ fn failed_segment_removal_is_retried_before_later_segments() {
 
 #[test]
 fn truncated_entries_are_replaced_by_new_ones() {
-    let scratch = Scratch::new("truncated");
+    let scratch = TempDir::new("truncated");
     let (mut log, _) = open(&scratch).unwrap();
     log.write(&(0..10).map(|index| entry(index, 20)).collect::<Vec<_>>()).unwrap();
     log.write(&[Change::Truncate { retained_count: 4, last: Some(log_id(1, 3)) }, entry(4, 30), entry(5, 30)]).unwrap();
@@ -172,7 +172,7 @@ fn truncated_entries_are_replaced_by_new_ones() {
 
 #[test]
 fn replays_a_truncation_into_deleted_segments() {
-    let scratch = Scratch::new("dropped");
+    let scratch = TempDir::new("dropped");
     let (mut log, _) = open(&scratch).unwrap();
     for index in 0..20 {
         log.write(&[entry(index, 500)]).unwrap();
@@ -192,7 +192,7 @@ fn replays_a_truncation_into_deleted_segments() {
 
 #[test]
 fn reset_after_a_snapshot_drops_earlier_entries() {
-    let scratch = Scratch::new("reset");
+    let scratch = TempDir::new("reset");
     let (mut log, _) = open(&scratch).unwrap();
     for index in 0..20 {
         log.write(&[entry(index, 500)]).unwrap();
@@ -207,7 +207,7 @@ fn reset_after_a_snapshot_drops_earlier_entries() {
 
 #[test]
 fn leftovers_of_a_crash_are_removed_and_other_files_left_alone() {
-    let scratch = Scratch::new("leftover");
+    let scratch = TempDir::new("leftover");
     write_three_batches(&scratch);
     std::fs::write(scratch.0.join("0000000002.tmp"), b"half a segment").unwrap();
     std::fs::write(scratch.0.join("note"), b"not ours").unwrap();

@@ -7,7 +7,7 @@ use nomadd_model::{
     DeploymentStatusUpdate, DesiredStatus, DisconnectStrategy, MigrateStrategy, NodeStatus, Placement, PlacementBatch,
     Plan, Task, TaskState,
 };
-use nomadd_runtime::Seeds;
+use nomadd_runtime::RandomSource;
 use nomadd_state::{
     AllocationClientUpdate, AllocationClientUpdates, DeploymentStatusSet, JobDeregister, JobRegister, NodeRegister,
     NodeStatusSet, PlanResults,
@@ -440,7 +440,8 @@ fn node_evaluations_include_purged_jobs_with_allocations_there() {
     fixture.place_healthy("web", 1);
     let (namespace, id) = ("default".into(), "web".into());
     fixture.apply(Command::JobDeregister(JobDeregister { namespace, id, purge: true, ..JobDeregister::default() }));
-    let evaluations = evaluation::for_node(&fixture.state, fixture.state.node(node(1)).unwrap(), &Seeds::from_seed(1));
+    let evaluations =
+        evaluation::for_node(&fixture.state, fixture.state.node(node(1)).unwrap(), &RandomSource::from_seed(1));
     assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["web"]);
 }
 

@@ -1,7 +1,7 @@
 //! Collects dead jobs with their evaluations and allocations.
 
 use nomadd_model::Job;
-use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_finished};
+use nomadd_state::{Command, JobDelete, JobDeletion, NamespacedKey, State, is_parent, job_is_finished};
 
 use super::evaluations::{Garbage, is_allocation_collectable, is_collectable};
 use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
@@ -15,7 +15,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
             garbage.allocations.truncate(previous_lengths.1);
             continue;
         }
-        jobs.push(JobDeletion { key: JobKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
+        jobs.push(JobDeletion { key: NamespacedKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
     }
     // Delete in chunks, or collecting ten thousand jobs would write one enormous log entry.
     let deletions =

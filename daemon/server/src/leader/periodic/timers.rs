@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{Duration, Job, Time};
-use nomadd_state::JobKey;
+use nomadd_state::NamespacedKey;
 
 /// A launch that is at most this late keeps its planned time, so an election loses none. After a longer gap all missed
 /// launches are coalesced into one, so an outage or a clock that was set forward does not flood the cluster.
@@ -21,14 +21,14 @@ struct Timer {
 /// The next launch of each periodic job.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    by_job: BTreeMap<JobKey, Timer>,
-    by_time: BTreeSet<(Time, JobKey)>,
+    by_job: BTreeMap<NamespacedKey, Timer>,
+    by_time: BTreeSet<(Time, NamespacedKey)>,
 }
 
 impl Timers {
     /// Plans a job's first launch after a time. For one version of a job, the timer only moves forward.
     pub(super) fn set(&mut self, job: &Job, after: Time) {
-        let key = JobKey::new(&job.namespace, &job.id);
+        let key = NamespacedKey::new(&job.namespace, &job.id);
         let is_current = |timer: &Timer| timer.job_modify_index == job.job_modify_index && timer.after >= after;
         if self.by_job.get(&key).is_some_and(is_current) {
             return;
@@ -43,13 +43,13 @@ impl Timers {
         self.by_job.insert(key, Timer { job_modify_index: job.job_modify_index, after, next });
     }
 
-    pub(super) fn remove(&mut self, key: &JobKey) {
+    pub(super) fn remove(&mut self, key: &NamespacedKey) {
         if let Some(Timer { next: Some(time), .. }) = self.by_job.remove(key) {
             self.by_time.remove(&(time, key.clone()));
         }
     }
 
-    pub(super) fn retain(&mut self, keep: impl Fn(&JobKey) -> bool) {
+    pub(super) fn retain(&mut self, keep: impl Fn(&NamespacedKey) -> bool) {
         self.by_job.retain(|key, _| keep(key));
         self.by_time.retain(|(_, key)| keep(key));
     }
@@ -59,7 +59,7 @@ impl Timers {
     }
 
     /// The jobs to launch now, earliest first, each with the time that names its child.
-    pub(super) fn due(&self, now: Time, limit: usize) -> Vec<(JobKey, Time)> {
+    pub(super) fn due(&self, now: Time, limit: usize) -> Vec<(NamespacedKey, Time)> {
         let this_second = Time(now.0 - now.0.rem_euclid(NANOS_PER_SECOND));
         let due = self.by_time.iter().take_while(|(time, _)| *time <= now).take(limit);
         due.map(|(time, key)| (key.clone(), if now.since(*time) > MAX_LATENESS { this_second } else { *time }))

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use nomadd_model::{Bytes, Job, Text};
+use nomadd_model::{Bytes, Job, SharedStr};
 use nomadd_rpc::{CodecError, encode};
 
 /// How many jobs are cached.
@@ -32,12 +32,12 @@ impl EncodedJobs {
     pub(crate) fn encode_with_groups<'a>(
         &self,
         job: &Arc<Job>,
-        groups: impl Iterator<Item = &'a Text>,
+        groups: impl Iterator<Item = &'a SharedStr>,
     ) -> Result<Bytes, CodecError> {
         match self.get_or_insert(job)? {
             CachedJob::Encoded(encoded) => Ok(encoded),
             CachedJob::WithoutGroups(without_groups) => {
-                let names: BTreeSet<&Text> = groups.collect();
+                let names: BTreeSet<&SharedStr> = groups.collect();
                 let task_groups = job.task_groups.iter().filter(|group| names.contains(&group.name)).cloned().collect();
                 encode(&Job { task_groups, ..Job::clone(&without_groups) }).map(Bytes)
             }
@@ -94,7 +94,7 @@ mod tests {
         let for_one_group = |count: usize| {
             let group = |n| TaskGroup { name: format!("g{n}").into(), ..TaskGroup::default() };
             let job = Arc::new(Job { id: "a".into(), task_groups: (0..count).map(group).collect(), ..Job::default() });
-            EncodedJobs::default().encode_with_groups(&job, std::iter::once(&Text::from("g7"))).unwrap()
+            EncodedJobs::default().encode_with_groups(&job, std::iter::once(&SharedStr::from("g7"))).unwrap()
         };
         assert_eq!(for_one_group(50), for_one_group(500));
         let sent: Job = decode(&for_one_group(500).0).unwrap();

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use nomadd_executor::container::{BpfInstruction, ContainerSpec, Device, Seccomp, Streams};
-use nomadd_executor::logs::Loss;
+use nomadd_executor::logs::LogLoss;
 use nomadd_executor::record::{Record, RecordError};
 use nomadd_executor::report::{ExitReport, Stage, StartFailure, StartReport, loss_from_record, loss_to_record};
 use nomadd_executor::spec::{
@@ -109,7 +109,7 @@ fn records_of_every_release_decode_to_the_expected_values() {
         error: Some("e".into()),
     };
     check_record(&mut fixtures, "exited", exited, ExitReport::to_record, ExitReport::from_record);
-    let lost = Loss { lines: 3, bytes: 50 };
+    let lost = LogLoss { lines: 3, bytes: 50 };
     check_record(&mut fixtures, "lost", lost, |lost| loss_to_record(*lost), loss_from_record);
     fixtures.finish();
 }

@@ -138,7 +138,7 @@ async fn pids_limit_of_one_is_readable_but_not_writable_in_the_container() {
     let mut spec = container_spec(&host, "web", script, |_| ());
     spec.limits.pids = Some(1);
     let handle = host.direct.start(spec).await.unwrap();
-    assert!(wait_for_exit(&handle).await.is_success() && !handle.conditions().borrow().pids_exhausted);
+    assert!(wait_for_exit(&handle).await.is_success() && !handle.warnings().borrow().pids_exhausted);
     assert_eq!(host.stdout("web"), "1\nkept\n");
 }
 

@@ -250,7 +250,7 @@ impl TemplateInstance {
         let is_bind_mounted = context.task.bind_sources().iter().any(|source| normalize(source) == host_path);
         let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
         let output = OutputFile { path: self.destination.clone(), content, permissions: self.permissions, replace };
-        let random_suffix = context.task.alloc().runtime().seeds.seed();
+        let random_suffix = context.task.alloc().runtime().random.next_u64();
         let changed = context.task.alloc().pool().run(move || files::write(&sandbox, &output, random_suffix)).await?;
         let changed = changed.map_err(|error| {
             if files::is_escape_error(&error) {

@@ -231,7 +231,7 @@ impl Watcher {
 
     fn schedule_change_mode(&mut self) {
         let splay = self.pending_changes.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
-        let seeds = &self.context.task.alloc().runtime().seeds;
+        let seeds = &self.context.task.alloc().runtime().random;
         self.change_mode_at = self.change_mode_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
     }
 

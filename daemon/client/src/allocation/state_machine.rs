@@ -10,8 +10,8 @@ mod restart_order;
 use std::collections::BTreeMap;
 
 use nomadd_model::{
-    AllocDeploymentStatus, ClientStatus, Duration, MAX_RUN_DURATION_EXCEEDED, SmallMap, TaskEvent,
-    TaskEventKind as Kind, TaskState, TaskStatus, Text, Time, api_struct, detail, string_enum,
+    AllocDeploymentStatus, ClientStatus, Duration, MAX_RUN_DURATION_EXCEEDED, SharedStr, SmallMap, TaskEvent,
+    TaskEventKind as Kind, TaskState, TaskStatus, Time, api_struct, detail, string_enum,
 };
 
 use self::force_stop::ForceStopState;
@@ -57,8 +57,8 @@ string_enum! {
 
 api_struct! {
     /// The state of an allocation that is persisted across agent restarts.
-    pub struct StoredProgress {
-        pub tasks: BTreeMap<Text, StoredTask> = "Tasks",
+    pub struct StoredRunnerState {
+        pub tasks: BTreeMap<SharedStr, StoredTask> = "Tasks",
         pub start_time: Time = "Begun",
         pub cause: StopCause = "Cause",
         pub stage: StopStage = "Stage",
@@ -70,7 +70,7 @@ api_struct! {
     }
 }
 
-impl StoredProgress {
+impl StoredRunnerState {
     /// Whether every task is dead. False without any task, because then nothing is known.
     pub fn is_done(&self) -> bool {
         !self.tasks.is_empty() && self.tasks.values().all(|task| task.phase == Phase::Dead)
@@ -83,12 +83,12 @@ pub enum AllocationInput {
     /// Starts the allocation. Earlier waiting does not count towards its deadlines.
     Start,
     /// Marks the allocation as terminal while nothing runs, with the final task states that the servers have, if any.
-    Abandon(SmallMap<Text, TaskState>),
+    Abandon(SmallMap<SharedStr, TaskState>),
     /// An input for one task.
-    Task(Text, TaskInput),
+    Task(SharedStr, TaskInput),
     /// Adopted tasks, whose start may not have been persisted. They come in one input so that no task starts before all
     /// are known.
-    AdoptedTasks(Vec<(Text, TaskInput)>),
+    AdoptedTasks(Vec<(SharedStr, TaskInput)>),
     /// Stops the allocation.
     Stop(KillMode),
     /// Limits the poststop tasks of a stopping allocation to their `kill_timeout`.
@@ -98,19 +98,19 @@ pub enum AllocationInput {
     /// Resumes a suspended allocation that the servers have confirmed.
     Resume,
     /// A user restarts the running tasks, or one of them.
-    Restart(Option<Text>),
+    Restart(Option<SharedStr>),
     /// A user restarts all tasks in lifecycle order, including finished ones.
     RestartAll,
     /// Records that a task was sent a signal.
-    Signaled(Text, String),
+    Signaled(SharedStr, String),
     /// Records a driver message for a task: task, message, image.
-    DriverEvent(Text, String, String),
+    DriverEvent(SharedStr, String, String),
     /// A hook records an event on one task, or on all that are not dead.
-    Event(Option<Text>, TaskEvent),
+    Event(Option<SharedStr>, TaskEvent),
     /// A hook restarts one running task, or all of them, for a reason.
-    HookRestart(Option<Text>, String, RestartMode),
+    HookRestart(Option<SharedStr>, String, RestartMode),
     /// A hook fails a task for a reason.
-    HookKill(Text, String),
+    HookKill(SharedStr, String),
     /// Records that the node has reconnected to the servers.
     Reconnected,
     /// Records a setup message on the tasks before they start.
@@ -125,7 +125,7 @@ pub enum AllocationInput {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskAction {
     /// The task's name.
-    pub task: Text,
+    pub task: SharedStr,
     /// The action.
     pub action: Action,
 }
@@ -134,7 +134,7 @@ pub struct TaskAction {
 #[derive(Clone, Debug)]
 pub struct AllocationMachine {
     group: GroupRules,
-    tasks: BTreeMap<Text, TaskMachine>,
+    tasks: BTreeMap<SharedStr, TaskMachine>,
     start_time: Time,
     cause: StopCause,
     stage: StopStage,
@@ -149,7 +149,7 @@ pub struct AllocationMachine {
 
 impl AllocationMachine {
     /// An allocation that was just received.
-    pub fn new(group: GroupRules, tasks: BTreeMap<Text, TaskRules>, now: Time) -> Self {
+    pub fn new(group: GroupRules, tasks: BTreeMap<SharedStr, TaskRules>, now: Time) -> Self {
         let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskMachine::new(rules, now))).collect();
         let (cause, stage, kill_mode) = (StopCause::None, StopStage::None, KillMode::None);
         Self {
@@ -168,8 +168,13 @@ impl AllocationMachine {
     }
 
     /// Restores a persisted allocation. A task without persisted state starts as new.
-    pub fn restore(group: GroupRules, rules: BTreeMap<Text, TaskRules>, stored: StoredProgress, now: Time) -> Self {
-        let StoredProgress {
+    pub fn restore(
+        group: GroupRules,
+        rules: BTreeMap<SharedStr, TaskRules>,
+        stored: StoredRunnerState,
+        now: Time,
+    ) -> Self {
+        let StoredRunnerState {
             tasks: mut stored_tasks,
             start_time,
             cause,
@@ -207,7 +212,7 @@ impl AllocationMachine {
     }
 
     /// The state to persist.
-    pub fn to_stored(&self) -> StoredProgress {
+    pub fn to_stored(&self) -> StoredRunnerState {
         let Self {
             group: _,
             tasks,
@@ -221,7 +226,7 @@ impl AllocationMachine {
             suspended,
             force_stop_state: _,
         } = self;
-        StoredProgress {
+        StoredRunnerState {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
             start_time: *start_time,
             cause: *cause,
@@ -234,7 +239,7 @@ impl AllocationMachine {
     }
 
     /// Applies the rules of an in-place update, and restarts the health evaluation.
-    pub fn replace_rules(&mut self, group: GroupRules, mut rules: BTreeMap<Text, TaskRules>, now: Time) {
+    pub fn replace_rules(&mut self, group: GroupRules, mut rules: BTreeMap<SharedStr, TaskRules>, now: Time) {
         self.group = group;
         for (name, task) in &mut self.tasks {
             if let Some(rules) = rules.remove(name) {
@@ -260,11 +265,11 @@ impl AllocationMachine {
     }
 
     /// The tasks by name.
-    pub fn tasks(&self) -> &BTreeMap<Text, TaskMachine> {
+    pub fn tasks(&self) -> &BTreeMap<SharedStr, TaskMachine> {
         &self.tasks
     }
     /// Returns the task events that were recorded since the last call.
-    pub fn take_new_events(&mut self) -> Vec<(Text, TaskEvent)> {
+    pub fn take_new_events(&mut self) -> Vec<(SharedStr, TaskEvent)> {
         let tasks = self.tasks.iter_mut();
         tasks
             .flat_map(|(name, task)| task.take_new_events().into_iter().map(move |event| (name.clone(), event)))
@@ -291,7 +296,7 @@ impl AllocationMachine {
         self.suspended = false;
     }
     /// The states of the tasks as servers see them.
-    pub fn task_states(&self) -> BTreeMap<Text, TaskState> {
+    pub fn task_states(&self) -> BTreeMap<SharedStr, TaskState> {
         self.tasks.iter().map(|(name, task)| (name.clone(), task.state().clone())).collect()
     }
 
@@ -441,7 +446,7 @@ impl AllocationMachine {
         actions
     }
 
-    fn fail_task(&mut self, name: &Text, reason: String, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+    fn fail_task(&mut self, name: &SharedStr, reason: String, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let Some(task) = self.tasks.get_mut(name).filter(|task| !task.is_dead() && !task.is_being_killed()) else {
             return;
         };
@@ -454,7 +459,7 @@ impl AllocationMachine {
     }
 
     /// An event for no particular task goes to those that are not dead, or to all once the allocation is terminal.
-    fn record_event(&mut self, name: Option<&Text>, event: &TaskEvent) {
+    fn record_event(&mut self, name: Option<&SharedStr>, event: &TaskEvent) {
         match name {
             Some(name) => self.tasks.get_mut(name).into_iter().for_each(|task| task.emit_event(event.clone())),
             None if self.is_done() => self.tasks.values_mut().for_each(|task| task.emit_event(event.clone())),
@@ -463,7 +468,7 @@ impl AllocationMachine {
     }
 
     /// Marks all tasks dead. None of them has a process.
-    fn abandon(&mut self, server_states: &SmallMap<Text, TaskState>, now: Time) {
+    fn abandon(&mut self, server_states: &SmallMap<SharedStr, TaskState>, now: Time) {
         (self.suspended, self.cause, self.stage) = (false, StopCause::StopRequested, StopStage::Done);
         self.tasks.iter_mut().for_each(|(name, task)| task.abandon(server_states.get(name), now));
     }
@@ -481,13 +486,13 @@ impl AllocationMachine {
         self.suspended = true;
     }
 
-    fn task_names_where(&self, predicate: impl Fn(&Text, &TaskMachine) -> bool) -> Vec<Text> {
+    fn task_names_where(&self, predicate: impl Fn(&SharedStr, &TaskMachine) -> bool) -> Vec<SharedStr> {
         self.tasks.iter().filter(|(name, task)| predicate(name, task)).map(|(name, _)| name.clone()).collect()
     }
 
     fn handle_task_input(
         &mut self,
-        name: &Text,
+        name: &SharedStr,
         input: TaskInput,
         now: Time,
         seed: u64,

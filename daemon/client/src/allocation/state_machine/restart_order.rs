@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nomadd_model::{Text, Time};
+use nomadd_model::{SharedStr, Time};
 
 use super::{AllocationMachine, TaskAction};
 use crate::allocation::rules::LifecycleRole;
@@ -12,7 +12,7 @@ impl AllocationMachine {
     /// Restarts one task, or all running ones.
     pub(super) fn restart(
         &mut self,
-        task_name: Option<&Text>,
+        task_name: Option<&SharedStr>,
         reason: &str,
         mode: RestartMode,
         now: Time,

@@ -8,9 +8,9 @@ use crate::field::Field;
 
 /// `"1m0s"` in the API and `""` for none; nanoseconds when stored. Both forms are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TextDuration(pub Duration);
+pub struct DurationString(pub Duration);
 
-impl Serialize for TextDuration {
+impl Serialize for DurationString {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (serializer.is_human_readable(), self.is_zero()) {
             (false, _) => serializer.serialize_i64(self.0.0),
@@ -20,7 +20,7 @@ impl Serialize for TextDuration {
     }
 }
 
-impl<'de> Deserialize<'de> for TextDuration {
+impl<'de> Deserialize<'de> for DurationString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(serde::Deserialize)]
         #[serde(untagged, expecting = "a duration such as \"1h\", or nanoseconds")]
@@ -36,7 +36,7 @@ impl<'de> Deserialize<'de> for TextDuration {
     }
 }
 
-impl Field for TextDuration {
+impl Field for DurationString {
     fn is_zero(&self) -> bool {
         self.0.0 == 0
     }

@@ -25,7 +25,7 @@ struct Scenario {
 
 impl Scenario {
     fn new(group: GroupRules, tasks: &[(&str, TaskRules)]) -> Self {
-        let tasks = tasks.iter().map(|(name, rules)| (Text::from(*name), rules.clone())).collect();
+        let tasks = tasks.iter().map(|(name, rules)| (SharedStr::from(*name), rules.clone())).collect();
         Self { machine: AllocationMachine::new(group, tasks, time_at(0)), now: time_at(0) }
     }
     fn handle(&mut self, input: AllocationInput) -> Vec<String> {
@@ -300,8 +300,8 @@ fn restored_allocation_resumes_its_stop_sequence() {
     scenario.report_started("helper");
     scenario.stop();
     let bytes = rmp_serde::to_vec_named(&scenario.machine.to_stored()).unwrap();
-    let progress: StoredProgress = rmp_serde::from_slice(&bytes).unwrap();
-    let rules = tasks.iter().map(|(name, rules)| (Text::from(*name), rules.clone())).collect();
+    let progress: StoredRunnerState = rmp_serde::from_slice(&bytes).unwrap();
+    let rules = tasks.iter().map(|(name, rules)| (SharedStr::from(*name), rules.clone())).collect();
     let machine = AllocationMachine::restore(GroupRules::default(), rules, progress, time_at(5));
     let mut scenario = Scenario { machine, now: time_at(5) };
     assert_eq!(
@@ -316,7 +316,7 @@ fn restored_allocation_resumes_its_stop_sequence() {
 fn an_adopted_task_whose_start_was_not_persisted_does_not_start_twice() {
     let mut scenario =
         Scenario::new(GroupRules::default(), &[("a", rules(LifecycleRole::Main)), ("b", rules(LifecycleRole::Main))]);
-    let adopted = ["a", "b"].map(|task| (Text::from(task), TaskInput::Adopted { started_at: time_at(0) }));
+    let adopted = ["a", "b"].map(|task| (SharedStr::from(task), TaskInput::Adopted { started_at: time_at(0) }));
     assert_eq!(scenario.handle(AllocationInput::AdoptedTasks(adopted.into())), NO_ACTIONS);
     assert_eq!(scenario.tick(1), NO_ACTIONS);
     assert_eq!(scenario.machine.status().0, ClientStatus::Running);
@@ -375,7 +375,7 @@ fn max_run_duration_does_not_affect_a_stopping_allocation() {
 
 /// Simulates an agent restart: a new state machine from the persisted state.
 fn after_agent_restart(scenario: &Scenario, tasks: &[(&str, TaskRules)]) -> Scenario {
-    let rules = tasks.iter().map(|(name, rules)| (Text::from(*name), rules.clone())).collect();
+    let rules = tasks.iter().map(|(name, rules)| (SharedStr::from(*name), rules.clone())).collect();
     let machine = AllocationMachine::restore(GroupRules::default(), rules, scenario.machine.to_stored(), scenario.now);
     Scenario { machine, now: scenario.now }
 }

@@ -10,7 +10,7 @@ use hcl::edit::expr::{self as edit, BinaryOperator, ObjectKey, TraversalOperator
 use hcl::edit::structure::{self, BlockLabel, Structure};
 use hcl::edit::{Span as _, parser};
 
-use crate::diagnostic::{ParseResult, Problem};
+use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::number::Number;
 use crate::scan;
 use crate::source::Span;
@@ -32,14 +32,14 @@ const MISPLACED_TOKEN: &str = "Argument or block definition required";
 
 /// Reads a whole file.
 pub fn parse_body(source: &str) -> ParseResult<Body> {
-    let body = parse_structure(source).map_err(|problem| problem.with_invisible_char_hint(source))?;
+    let body = parse_structure(source).map_err(|diagnostic| diagnostic.with_invisible_char_hint(source))?;
     Lowerer { source, span_override: None }.body(&body)
 }
 
 fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     let scanned = scan::scan(source);
-    if let Err(problem) = &scanned
-        && problem.summary != scan::UNCLOSED_BLOCK
+    if let Err(diagnostic) = &scanned
+        && diagnostic.summary != scan::UNCLOSED_BLOCK
     {
         return scanned.map(|()| structure::Body::default());
     }
@@ -47,23 +47,23 @@ fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     match (scanned, parsed) {
         (Ok(()), parsed) => parsed,
         // A misplaced token is reported before a brace that is missing at the end.
-        (Err(_), Err(problem)) if problem.summary == MISPLACED_TOKEN => Err(problem),
-        (Err(problem), _) => Err(problem),
+        (Err(_), Err(diagnostic)) if diagnostic.summary == MISPLACED_TOKEN => Err(diagnostic),
+        (Err(diagnostic), _) => Err(diagnostic),
     }
 }
 
 /// Parses a standalone expression. If `span_override` is set, it replaces every span.
 pub fn parse_expression(source: &str, span_override: Option<Span>) -> ParseResult<Expression> {
-    let relocate = |problem| override_span(problem, span_override);
+    let relocate = |diagnostic| override_span(diagnostic, span_override);
     let source = source.trim();
     scan::scan(source).map_err(relocate)?;
     let expression = parser::parse_expr(source).map_err(|error| {
-        let mut problem = syntax_problem(source, &error);
-        if problem.summary == "Invalid syntax" || problem.summary == MISPLACED_TOKEN {
-            problem.summary = "Extra characters after expression".into();
-            problem.detail = "An expression was read, but what follows does not belong to it.".to_owned();
+        let mut diagnostic = syntax_problem(source, &error);
+        if diagnostic.summary == "Invalid syntax" || diagnostic.summary == MISPLACED_TOKEN {
+            diagnostic.summary = "Extra characters after expression".into();
+            diagnostic.detail = "An expression was read, but what follows does not belong to it.".to_owned();
         }
-        relocate(problem.with_invisible_char_hint(source))
+        relocate(diagnostic.with_invisible_char_hint(source))
     })?;
     Lowerer { source, span_override }.expression(&expression)
 }
@@ -80,11 +80,11 @@ pub fn parse_template(source: &str, span_override: Span) -> ParseResult<Expressi
     Ok(lowerer.wrap(kind, span_override))
 }
 
-fn override_span(mut problem: Problem, span_override: Option<Span>) -> Problem {
+fn override_span(mut diagnostic: RawDiagnostic, span_override: Option<Span>) -> RawDiagnostic {
     if let Some(span_override) = span_override {
-        problem.span = span_override;
+        diagnostic.span = span_override;
     }
-    problem
+    diagnostic
 }
 
 struct Lowerer<'a> {
@@ -131,7 +131,13 @@ impl Lowerer<'_> {
         let brace =
             self.source.get(head_end..).and_then(|rest| rest.find('{')).map_or(head_end, |offset| head_end + offset);
         let body = self.body(&block.body)?;
-        Ok(Block { kind: block.ident.as_str().to_owned(), kind_span, labels, brace: Span::new(brace, brace + 1), body })
+        Ok(Block {
+            kind: block.ident.as_str().to_owned(),
+            kind_span,
+            labels,
+            brace_span: Span::new(brace, brace + 1),
+            body,
+        })
     }
 
     fn wrap(&self, kind: Kind, span: Span) -> Expression {
@@ -151,7 +157,7 @@ impl Lowerer<'_> {
                 let text: String = self.slice(expression.span()).split_whitespace().collect();
                 let number = Number::parse(&text);
                 Kind::Number(number.ok_or_else(|| {
-                    Problem::new(span, "Invalid number literal", "This number is invalid or has too many digits.")
+                    RawDiagnostic::new(span, "Invalid number literal", "This number is invalid or has too many digits.")
                 })?)
             }
             edit::Expression::String(text) => Kind::Text(Arc::from(text.as_str())),
@@ -206,7 +212,7 @@ impl Lowerer<'_> {
                 key: expr.key_expr.as_ref().map(|key| self.expression(key)).transpose()?,
                 value: self.expression(&expr.value_expr)?,
                 condition: expr.cond.as_ref().map(|condition| self.expression(&condition.expr)).transpose()?,
-                group: expr.grouping,
+                is_grouping: expr.grouping,
             })),
         };
         Ok(self.wrap(kind, span))
@@ -217,7 +223,7 @@ impl Lowerer<'_> {
             ObjectKey::Ident(name) => Ok(self.wrap(Kind::Text(Arc::from(name.as_str())), self.span(name.span()))),
             ObjectKey::Expression(edit::Expression::Traversal(traversal)) => {
                 let detail = "A key with a dot can mean two things: put it in quotes if it is a name, in parentheses if it is a reference.";
-                Err(Problem::new(self.span(traversal.span()), "Ambiguous attribute key", detail))
+                Err(RawDiagnostic::new(self.span(traversal.span()), "Ambiguous attribute key", detail))
             }
             ObjectKey::Expression(expression) => self.expression(expression),
         }
@@ -231,7 +237,12 @@ impl Lowerer<'_> {
         let head = self.span_override.unwrap_or(Span { start: name_span.start, end: open as u32 });
         let arguments = self.expressions(call.args.iter())?;
         let name = path.collect::<Vec<_>>().join("::");
-        Ok(Kind::Call(Box::new(Call { name, head, arguments, expand: call.args.expand_final() })))
+        Ok(Kind::Call(Box::new(Call {
+            name,
+            name_span: head,
+            arguments,
+            expands_last_argument: call.args.expand_final(),
+        })))
     }
 
     fn traversal(&self, traversal: &edit::Traversal, range: Option<std::ops::Range<usize>>) -> ParseResult<Kind> {
@@ -281,7 +292,7 @@ fn binary_operator(operator: BinaryOperator) -> Binary {
 }
 
 /// Translates an hcl-rs error into a message for the author of the file.
-fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
+fn syntax_problem(source: &str, error: &parser::Error) -> RawDiagnostic {
     let mut offset = error.location().offset();
     // At the end of the input, the parser reports the last character instead of the position after it.
     if offset + 1 >= source.len() && error.message().contains("newline") {
@@ -299,42 +310,46 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
     let span = Span::new(offset, offset + length);
     let message = error.message();
     if message.contains("nesting depth") || message.contains("chained binary operators") {
-        return Problem::new(span, "Nesting too deep", "Blocks, expressions and operators are nested too deep here.");
+        return RawDiagnostic::new(
+            span,
+            "Nesting too deep",
+            "Blocks, expressions and operators are nested too deep here.",
+        );
     }
     if message.contains("redefined attribute") {
         let name = &rest[..word_length];
         let detail = format!("The argument {name:?} was already set above. Each argument may be set only once.");
-        return Problem::new(span, "Attribute redefined", detail);
+        return RawDiagnostic::new(span, "Attribute redefined", detail);
     }
     if message.contains("redefined object key") {
-        return Problem::new(span, "Duplicate object key", "This key was already set in the same object.");
+        return RawDiagnostic::new(span, "Duplicate object key", "This key was already set in the same object.");
     }
     if message.contains("escape sequence") || message.contains("unicode") {
         let backslash = source[..offset].rfind('\\').unwrap_or(offset);
         let span = Span::new(backslash, (backslash + 1).max(offset));
         let detail = "The valid escape sequences are \\n, \\r, \\t, \\\", \\\\, \\uNNNN and \\UNNNNNNNN. Write \\\\ for a \
              backslash.";
-        return Problem::new(span, "Invalid escape sequence", detail);
+        return RawDiagnostic::new(span, "Invalid escape sequence", detail);
     }
     if message.starts_with("invalid expression") || (before.ends_with('=') && !before.ends_with("==")) {
         let detail = "Expected the start of an expression, but found an invalid expression token.";
         return match next {
-            None => Problem::new(
+            None => RawDiagnostic::new(
                 span,
                 "Missing expression",
                 "Expected the start of an expression, but found the end of the file.",
             ),
             Some('\'') => {
-                Problem::new(span, "Invalid character", "Strings need double quotes (\"), not single quotes.")
+                RawDiagnostic::new(span, "Invalid character", "Strings need double quotes (\"), not single quotes.")
             }
-            _ => Problem::new(span, "Invalid expression", detail),
+            _ => RawDiagnostic::new(span, "Invalid expression", detail),
         };
     }
     if before.is_empty() && !message.contains("structure") {
         return match next {
             Some('"') => {
                 let end = rest[1..].find(['"', '\n']).map_or(rest.len(), |end| end + 2);
-                Problem::new(
+                RawDiagnostic::new(
                     Span::new(offset, offset + end),
                     "Invalid argument name",
                     "Argument names must not be quoted.",
@@ -342,51 +357,53 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
             }
             _ if rest.starts_with("...") => {
                 let detail = "An argument or block definition is required here.";
-                Problem::new(span, MISPLACED_TOKEN, detail)
+                RawDiagnostic::new(span, MISPLACED_TOKEN, detail)
                     .with_hint("... is a placeholder for omitted lines: replace it with the real ones")
             }
-            None => Problem::new(
+            None => RawDiagnostic::new(
                 span,
                 "Unexpected end of file",
                 "An argument, a block or a closing brace is required here.",
             ),
-            _ => Problem::new(span, MISPLACED_TOKEN, "An argument or block definition is required here."),
+            _ => RawDiagnostic::new(span, MISPLACED_TOKEN, "An argument or block definition is required here."),
         };
     }
     if message.contains("newline") || message.contains("\\n") {
         return match next {
             Some(',') => {
                 let detail = "Each argument needs its own line, without a trailing comma.";
-                Problem::new(span, "Unexpected comma after argument", detail)
+                RawDiagnostic::new(span, "Unexpected comma after argument", detail)
             }
             _ if before.contains('{') && !before.contains('}') => {
                 let detail =
                     "The opening brace must be followed by a newline, or by one argument and the closing brace.";
-                Problem::new(span, "Invalid single-argument block definition", detail)
+                RawDiagnostic::new(span, "Invalid single-argument block definition", detail)
             }
-            _ if before.ends_with('}') => Problem::new(
+            _ if before.ends_with('}') => RawDiagnostic::new(
                 span,
                 "Missing newline after block definition",
                 "A block definition must end with a newline.",
             ),
-            _ => {
-                Problem::new(span, "Missing newline after argument", "An argument definition must end with a newline.")
-            }
+            _ => RawDiagnostic::new(
+                span,
+                "Missing newline after argument",
+                "An argument definition must end with a newline.",
+            ),
         };
     }
     if message.starts_with("invalid structure") {
         let detail = "A label in quotes, an opening brace or an equals sign must follow here.";
-        return Problem::new(span, "Invalid block definition", detail);
+        return RawDiagnostic::new(span, "Invalid block definition", detail);
     }
     // If a brace is expected and a string is found, the string is a label that contains a template.
     if next == Some('"') && message.contains('{') {
         let detail = "A label must be a literal string, without ${…}. To compute a job's ID, use id = … instead.";
-        return Problem::new(span, "Invalid string literal", detail);
+        return RawDiagnostic::new(span, "Invalid string literal", detail);
     }
     let found = match next {
         None => "the end of the file".to_owned(),
         Some('\n' | '\r') => "the end of the line".to_owned(),
         Some(_) => format!("{:?}", &rest[..length]),
     };
-    Problem::new(span, "Invalid syntax", format!("Found {found}: {message}."))
+    RawDiagnostic::new(span, "Invalid syntax", format!("Found {found}: {message}."))
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A source of random numbers. Clones draw from the same sequence.
 #[derive(Clone, Debug)]
-pub struct Seeds(Arc<AtomicU64>);
+pub struct RandomSource(Arc<AtomicU64>);
 
-impl Seeds {
+impl RandomSource {
     /// A sequence with a random starting point.
-    pub fn random() -> Self {
+    pub fn from_entropy() -> Self {
         let mut bytes = [0; 8];
         // Without the random source ids would repeat over restarts: fall back to time and process id.
         if getrandom::fill(&mut bytes).is_err() {
@@ -26,8 +26,8 @@ impl Seeds {
     pub fn from_seed(seed: u64) -> Self {
         Self(Arc::new(AtomicU64::new(seed)))
     }
-    /// The next seed (SplitMix64).
-    pub fn seed(&self) -> u64 {
+    /// The next number (SplitMix64).
+    pub fn next_u64(&self) -> u64 {
         let state = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed).wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -36,12 +36,12 @@ impl Seeds {
     /// Sixteen bytes for an id (`EvaluationId::from_random(seeds.id())`).
     pub fn id(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
-        bytes[..8].copy_from_slice(&self.seed().to_le_bytes());
-        bytes[8..].copy_from_slice(&self.seed().to_le_bytes());
+        bytes[..8].copy_from_slice(&self.next_u64().to_le_bytes());
+        bytes[8..].copy_from_slice(&self.next_u64().to_le_bytes());
         bytes
     }
     /// A random duration between zero and `max`.
     pub fn jitter(&self, max: std::time::Duration) -> std::time::Duration {
-        max.mul_f64((self.seed() >> 11) as f64 / (1_u64 << 53) as f64)
+        max.mul_f64((self.next_u64() >> 11) as f64 / (1_u64 << 53) as f64)
     }
 }
