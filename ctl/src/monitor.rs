@@ -48,7 +48,8 @@ pub async fn follow_evaluation(context: &Context, id: &str, length: IdLength) ->
     watch(context, id, length).await.map(MonitorResult::exit_code)
 }
 
-/// Like [`follow_evaluation`], but returns the detailed result.
+/// Like [`follow_evaluation`], but returns the detailed result. Also prints the unmet `depends_on` blocks of groups
+/// that wait for a dependency or whose dependency has failed.
 pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<MonitorResult, Failure> {
     let mut id = id.to_owned();
     loop {

@@ -20,7 +20,8 @@ pub struct Output {
     pub format: Option<Format>,
 }
 
-/// Adds the fields that the API omits when empty to a JSON object. An example is `Evaluation::complete`.
+/// Adds the fields that the API omits when empty to a JSON object. Each API type that omits fields has such a function,
+/// named `complete`.
 pub type FillOmittedFn = fn(&mut Map<String, Value>);
 
 /// An output format.

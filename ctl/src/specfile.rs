@@ -11,7 +11,7 @@ use nomadd_hcl::data::{self, Entry, Node, NumberMode, Position};
 use crate::failure::Failure;
 pub use file::{Syntax, read, read_spec, write_private};
 
-/// The keys of a block that have not been consumed yet.
+/// The keys of a block that have not been consumed yet. Each value is a `Node` of the syntax tree.
 pub struct Fields {
     /// The location of the block.
     position: Position,

@@ -18,7 +18,7 @@ enum MockResponse {
     /// The connection is closed after this partial body.
     Truncated(String),
     NotFound,
-    /// The host has no journal.
+    /// The host has no systemd journal.
     NoJournal,
 }
 

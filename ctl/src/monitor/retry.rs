@@ -1,5 +1,5 @@
-//! Retries a monitor's requests while the agent restarts or has no leader, since the monitored operation continues
-//! meanwhile.
+//! Retries the requests of a command that monitors an evaluation or deployment while the agent restarts or has no
+//! leader, since the monitored operation continues meanwhile.
 //!
 //! Use it only for reads, after the agent has already responded to the command.
 
@@ -57,7 +57,8 @@ pub async fn retry_after_error<T: DeserializeOwned>(
     Err(to_failure(&error))
 }
 
-/// Whether an error may be transient. TLS errors count, because an agent may exit during a handshake.
+/// Whether an error may be transient. `Broken` is an interrupted connection. TLS errors count, because an agent may
+/// exit during a handshake.
 fn is_retryable(error: &ApiError) -> bool {
     match error {
         ApiError::Unreachable { .. } | ApiError::Tls { .. } | ApiError::Broken(_) => true,

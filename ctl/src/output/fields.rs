@@ -65,7 +65,7 @@ const MAPS: &[&str] = &[
 /// Fields that have no schema at any depth.
 const FREE_FORM: &[&str] = &["Config", "Policy", "Stats"];
 
-/// The types that omit empty fields from their JSON.
+/// For each type that omits empty fields from its JSON, the function that adds them back.
 const WITH_OMITTED_FIELDS: &[FillOmittedFn] = &[
     model::AclToken::complete,
     model::AllocFileInfo::complete,

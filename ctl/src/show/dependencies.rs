@@ -1,4 +1,5 @@
-//! Formats the state of a job's dependencies.
+//! Formats the state of a job's dependencies: its `depends_on` blocks, which make the job or a group wait for another
+//! job or group.
 
 use nomadd_model::{DependencyState, DependencyStatus};
 

@@ -75,7 +75,7 @@ pub fn table(deployments: &[Deployment], length: IdLength) -> String {
     table.render()
 }
 
-/// Formats a deployment below a timestamp, as the monitor prints it.
+/// Formats a deployment below a timestamp, for commands that follow its progress.
 pub fn with_timestamp(deployment: &Deployment, length: IdLength, context: &Context, now: Time) -> String {
     format!("{}\n{}", text::local_time(now), details(deployment, length, context))
 }

@@ -1,4 +1,6 @@
 //! A cache of compiled ACLs, keyed by their policies, so that a request does not parse policies.
+//!
+//! A `Grant` is what a token or workload identity resolves to: its policies, or the reason why it is rejected.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +12,8 @@ use crate::Acl;
 /// The cache is cleared when it reaches this many entries.
 const MAX_ENTRIES: usize = 1024;
 
-/// The management flag, the refusal flag, the workload's names, and each policy's name and modify index.
+/// Whether the token is a management token, whether it is rejected, the workload's names, and each policy's name and
+/// modify index.
 type Key = (bool, bool, Option<[nomadd_model::SharedStr; 4]>, Vec<(nomadd_model::SharedStr, u64)>);
 
 #[derive(Debug)]

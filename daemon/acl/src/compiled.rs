@@ -82,7 +82,8 @@ impl Acl {
         Self { management: true, ..Self::default() }
     }
 
-    /// Merges the policies of a grant. A refused grant allows nothing. The caller must check the grant's expiry.
+    /// Merges the policies of a grant, which is what a token or workload identity resolves to. A grant with a
+    /// `refusal`, the reason why the token is rejected, allows nothing. The caller must check the grant's expiry.
     pub fn compile(grant: &Grant) -> Self {
         if grant.refusal.is_some() {
             return Self::default();

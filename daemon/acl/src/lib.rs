@@ -1,6 +1,6 @@
 //! ACL policies: parses text into a [`Policy`], compiles a token's policies into one [`Acl`], and checks permissions.
 //!
-//! The crate is pure: no clock and no I/O. Callers check a grant's expiry themselves.
+//! The crate is pure: no clock and no I/O. Callers check a token's expiry themselves.
 
 mod cache;
 mod capability;

@@ -1,4 +1,4 @@
-//! Validates the `depends_on` blocks of one job. The state rejects cycles between jobs.
+//! Validates the `depends_on` blocks of one job. Cycles between jobs are rejected by the state store.
 
 use std::collections::{BTreeMap, BTreeSet};
 

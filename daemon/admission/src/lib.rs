@@ -1,4 +1,4 @@
-//! Admission: validates a submitted job and converts it to its canonical form.
+//! Admission: validates a submitted job and converts it to its canonical form, in which all defaults are filled in.
 //!
 //! This crate handles validation, server-side defaults, implied constraints, warnings, and the rejection of unsupported
 //! features. It is pure: it takes a job and facts about the cluster, and returns a canonical job or a list of errors.
@@ -121,7 +121,7 @@ impl DriverValidator for BuiltinDriverValidator {
 /// An accepted job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AdmittedJob {
-    /// The canonical job, with implied constraints. The state fills in its indexes, version and status.
+    /// The canonical job, with implied constraints. The state store fills in its indexes, version and status.
     pub job: Job,
     /// The warnings, which `warning_text` formats.
     pub warnings: Vec<String>,
@@ -199,7 +199,7 @@ fn reset_server_fields(job: &mut Job, context: &AdmissionContext<'_>) {
     job.status = JobStatus::Pending;
     job.status_description.clear();
     job.stable = false;
-    // A child's identity names its parent, so no author may choose one.
+    // A child job's workload identity names its parent job, so the submitter must not choose the parent.
     job.parent_id = context.existing.map(|existing| existing.parent_id.clone()).unwrap_or_default();
     job.version = 0;
     job.version_tag = None;

@@ -40,7 +40,7 @@ fn check_network_settings(network: &NetworkResource) -> Problems {
             "network mode {other:?} is none of \"host\", \"bridge\", \"none\" and \"cni/NAME\" with the name of a network"
         )),
     }
-    // A hostname with references can only be checked on the client.
+    // A hostname with `${...}` references can only be checked on the client.
     if !hostname.contains("${") && !hostname.is_empty() && !is_host_name(hostname) {
         problems.push(format!("Hostname {hostname:?} is not a valid DNS name"));
     }

@@ -5,7 +5,7 @@ use nomadd_scheduler::constraint::version::Requirements;
 /// The maximum compiled size of a regular expression, in bytes, which bounds server memory.
 const MAX_COMPILED_PATTERN_BYTES: usize = 1 << 20;
 
-/// Checks the syntax and size of a regular expression. A reference to a node's value is not checked.
+/// Checks the syntax and size of a regular expression. A `${...}` reference to a node attribute is not checked.
 pub(crate) fn check_regexp(text: &str) -> Result<(), String> {
     if is_reference(text) {
         return Ok(());

@@ -76,12 +76,13 @@ fn check_change_mode(template: &Template) -> Problems {
     problems
 }
 
-/// Whether a path, relative to the task directory, leads outside the allocation directory. The node resolves links.
+/// Whether a path, relative to the task directory, leads outside the allocation directory. Symbolic links are checked
+/// on the node.
 pub(crate) fn escapes_alloc_dir(path: &str) -> bool {
     escapes_depth(path, 1)
 }
 
-/// Whether a path climbs more than `depth` levels above where it starts.
+/// Whether a path's `..` components lead more than the given number of levels above where it starts.
 pub(crate) fn escapes_depth(path: &str, mut depth: usize) -> bool {
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         let Some(next) = (if part == ".." { depth.checked_sub(1) } else { Some(depth + 1) }) else { return true };

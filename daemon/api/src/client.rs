@@ -153,7 +153,7 @@ pub fn encode_path_segment(text: &str) -> String {
 }
 
 impl Client {
-    /// A client without region, namespace, token and user, which trusts the system's CAs.
+    /// Creates a client without region, namespace, token and basic auth credentials, which trusts the system's CAs.
     pub fn new(address: Address) -> Self {
         Self { address, region: String::new(), namespace: String::new(), token: String::new(), basic: None, tls: None }
     }

@@ -33,7 +33,7 @@ impl Client {
         self.fetch_value(request.json(&HostVolumeRequest { volume: Some(volume), warnings: String::new() })?).await
     }
 
-    /// Deletes a host volume. `force` removes it from the state even if its node is gone.
+    /// Deletes a host volume. `force` removes it from the cluster state even if its node is gone.
     pub async fn delete_host_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
         let request = Request::delete(format!("/v1/volume/host/{}/delete", encode_path_segment(id)));
         self.execute(request.query("force", true_or_empty(force))).await

@@ -198,7 +198,7 @@ fn roots(file: Option<&Path>, directory: Option<&Path>) -> Result<RootCertStore,
     Ok(roots)
 }
 
-/// The remedies that errors suggest.
+/// The remedies that error messages suggest.
 mod help {
     pub const CA: &str = "specify the CA of the agent's certificate with -ca-cert or NOMAD_CACERT";
     pub const NAME: &str = "specify a name from the agent's certificate with -tls-server-name or NOMAD_TLS_SERVER_NAME \

@@ -1,4 +1,4 @@
-//! Variables and their locks.
+//! Variables and their locks. `Client::execute` sends a request and discards the response body.
 
 use nomadd_model::{Variable, VariableLock, VariableMetadata};
 

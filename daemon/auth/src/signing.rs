@@ -31,7 +31,7 @@ pub struct KeyPair {
     pub public: Vec<u8>,
 }
 
-/// Generates a key. This takes up to several seconds, so it must not run on the reactor.
+/// Generates a key. This takes up to several seconds, so it must not run on an async worker thread.
 pub fn generate() -> Result<KeyPair, KeyError> {
     let key = rsa::PrivateKey::new(&mut getrandom::SysRng, KEY_BITS).map_err(|_| KeyError("generated"))?;
     let private = key.to_pkcs1_der().map_err(|_| KeyError("encoded"))?.as_bytes().to_vec();

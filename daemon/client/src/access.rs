@@ -1,6 +1,7 @@
-//! Authorises a task's reads of the node's cache, which all tasks share, by the grant of its workload identity.
+//! Authorises a task's reads of the node's cache of services, variables and KV entries, which all tasks share.
 //!
-//! While ACLs are off, servers send a grant that allows everything. Services are open to every workload.
+//! A task's *grant* is the set of ACL policies of its workload identity. While ACLs are off, servers send a grant that
+//! allows everything. Services are open to every workload.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The allocations on this node: pure state machines that decide, and the loops that perform their actions.
 //!
-//! `state_machine` decides for an allocation and `task` for one task, both from `rules`. `restart` applies the restart policy
-//! and `health` evaluates deployment health. `runner` and `task_runner` do the I/O.
+//! `state_machine` decides for an allocation and `task` for one task, both from the job settings in `rules`. `restart`
+//! applies the restart policy and `health` evaluates deployment health. `runner` and `task_runner` do the I/O.
 
 pub mod archive;
 pub mod assignment;

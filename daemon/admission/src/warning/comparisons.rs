@@ -64,7 +64,7 @@ fn static_problem((left, operator, right): Comparison<'_>) -> Option<&'static st
     }
 }
 
-/// Names the first node whose value the rule cannot compare.
+/// Names the first node whose value the rule, a constraint or affinity as the scheduler parses it, cannot compare.
 fn problem_on_nodes(rule: &Rule, nodes: &[&Node]) -> Option<String> {
     nodes.iter().find_map(|node| {
         let (left, right) = (rule.left.resolve(node, "")?, rule.right.resolve(node, "")?);

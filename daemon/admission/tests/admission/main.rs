@@ -1,4 +1,5 @@
-//! Admission against recorded Nomad responses, and against every job of the corpus.
+//! Tests admission against recorded Nomad responses, and against a corpus of real job files. Both are outside the
+//! repository. The golden file of a corpus job is that job in the API's JSON.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail if it cannot read its input")]
 

@@ -1,4 +1,4 @@
-//! Each rule on its own: its errors, its warnings, and what it adds to a job.
+//! Tests each validation rule on its own: its errors, its warnings, and what it adds to a job.
 
 use nomadd_admission::{DriverValidator, NoopDriverValidator};
 use serde_json::{Map, Value, json};

@@ -2,7 +2,7 @@
 //!
 //! A received stream is untrusted: paths must stay beneath the directory, nothing is written through a symlink, and
 //! bytes, entries and depth are limited. Symlinks keep their targets: the task could have created them itself, and the
-//! agent never follows one out of the allocation. Blocking; called on a pool.
+//! agent never follows one out of the allocation. All functions block, and are called on a thread pool.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Lookups in an allocation as servers assigned it. Pure.
+//! Pure lookups in an `AssignedAllocation`: an allocation with its job, as the servers sent it to this node.
 
 use nomadd_model::{Job, Task, TaskGroup};
 use nomadd_rpc::AssignedAllocation;

@@ -1,5 +1,5 @@
 //! Migrates the ephemeral disk of a previous allocation on another node: waits until that has stopped, then downloads
-//! its files over an HTTP tunnel through a server.
+//! its files over HTTP through a server. Each request uses a tunnel, which is a byte stream between two agents.
 //!
 //! `runner` calls this before any task starts. After any failure the allocation starts without the files, and a task
 //! event gives the reason.
@@ -182,7 +182,8 @@ async fn download(context: &Arc<Context>, params: &MigrationParams) -> Result<Al
     Ok(staging)
 }
 
-/// With ACLs on, the other node gets an identity of the successor, because this node's own credential must not reach it.
+/// Requests the archive of an allocation. With ACLs on, the other node gets a workload identity of the successor,
+/// because this node's own credential must not reach it.
 async fn request_snapshot(
     context: &Arc<Context>,
     params: &MigrationParams,
@@ -359,14 +360,14 @@ async fn read_chunk(body: &mut ResponseBody, timeout: Duration) -> Option<io::Re
     }
 }
 
-/// Feeds a response body, chunk by chunk, to a blocking closure on the pool.
+/// Feeds a response body, chunk by chunk, to a blocking closure on the thread pool.
 async fn consume_body(
     mut body: ResponseBody,
     pool: &Pool,
     consume: impl FnOnce(ChunkReader) -> Result<(), ArchiveError> + Send + 'static,
 ) -> Result<(), MigrationError> {
     let (sender, chunks) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
-    // Wait for the first chunk before taking a pool thread, because the sender may have a queue.
+    // Wait for the first chunk before taking a pool thread, because the other node may be busy with earlier transfers.
     let mut next_chunk = read_chunk(&mut body, QUEUE_TIMEOUT).await;
     // Dropping the sender signals the end to the reader.
     let forward_chunks = async move {
@@ -404,7 +405,8 @@ impl Read for ChunkReader {
     }
 }
 
-/// Streams an allocation's archive through a bounded channel. An error is the last item.
+/// Streams an allocation's archive through a bounded channel. An error is the last item. The guard keeps the files from
+/// being removed until they have been packed.
 pub fn stream_archive(
     context: &Context,
     root: PathBuf,

@@ -87,7 +87,7 @@ pub enum Health {
     },
 }
 
-/// Evaluates the health of an allocation's tasks.
+/// Evaluates the health of an allocation's tasks. A task's `rules` are its settings from the job.
 pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachine>, now: Time) -> Health {
     let mut since = rules.checks_passing_since;
     for task in tasks {
