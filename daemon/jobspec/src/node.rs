@@ -1,4 +1,4 @@
-//! A decoded block: its fields under their API names, its nested blocks and its span.
+//! A decoded block of a job file: its fields under their names in Nomad's JSON API, its nested blocks and its span.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ impl Node {
         fields.fold(64, |sum, field| sum + 64 + field)
     }
 
-    /// Sets or replaces a value. A field without an API name is dropped.
+    /// Sets or replaces a value. It is dropped if `name` is empty, which marks an argument that the API does not have.
     pub fn set(&mut self, name: &'static str, json: Json) {
         self.set_field(name, Field::Value(json));
     }

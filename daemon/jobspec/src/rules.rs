@@ -168,7 +168,8 @@ fn inherit_vault_and_secrets(
             task.set_field("Secrets", Field::Blocks(task_secrets));
         }
         extract_default_identity(task);
-        // Inherited blocks are copied into every task, so the copies count against the evaluator's budget.
+        // Inherited blocks are copied into every task, so the copies count against the limit on bytes that one file may
+        // compute.
         evaluator.charge_budget(task.span, task.size())?;
     }
     Ok(group)

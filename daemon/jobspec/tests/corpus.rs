@@ -53,7 +53,7 @@ fn read(dir: &Path, path: &str) -> String {
     String::from_utf8_lossy(&std::fs::read(dir.join(path)).unwrap()).into_owned()
 }
 
-/// Drops null, zero, false and empty, which an older Nomad left out.
+/// Drops null, zero, false and empty, which an older Nomad left out. Golden files from it have a `golden_note`.
 fn without_zero_values(value: &Value) -> Value {
     match value {
         Value::Array(items) => {

@@ -4,7 +4,7 @@ use crate::api_struct;
 use crate::value::Duration;
 
 api_struct! {
-    /// The autopilot configuration. The HTTP crate writes its durations as strings such as `200ms`.
+    /// The autopilot configuration. The HTTP API writes its durations as strings such as `200ms`.
     pub struct AutopilotConfiguration {
         pub cleanup_dead_servers: bool = "CleanupDeadServers",
         pub last_contact_threshold: Duration = "LastContactThreshold",

@@ -1,8 +1,8 @@
-//! Converts a submitted job to the canonical job that servers store, and back.
+//! Converts a submitted job to the canonical job that servers store, with all defaults filled in, and back.
 //!
 //! `canonicalize` destructures every field, so that a new one cannot be forgotten, and applies Nomad's defaults. It
-//! rejects only jobs that have no canonical form; all other validation is in admission. The reverse conversion gives a
-//! job that canonicalizes to the same result.
+//! rejects only jobs that have no canonical form; all other validation is in the admission crate. The reverse
+//! conversion gives a job that canonicalizes to the same result.
 
 mod group;
 mod service;

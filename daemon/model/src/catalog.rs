@@ -1,4 +1,4 @@
-//! The service catalog: instances of both providers with their health, and the nodes that run them.
+//! The service catalog: instances of both providers (Consul and Nomad) with their health, and the nodes that run them.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ string_enum! {
 }
 
 api_struct! {
-    /// One instance of a service, as the registry stores it.
+    /// One instance of a service, as the servers store it.
     pub struct ServiceInstance {
         pub id: SharedStr = "ID",
         pub name: SharedStr = "ServiceName",

@@ -1,4 +1,4 @@
-//! Diffs between canonical jobs, for `job plan` and the version history.
+//! Diffs between jobs as servers store them (defaults filled in), for `job plan` and the version history.
 //!
 //! `diff` compares two jobs, and `annotate` adds the scheduler's planned actions. Names, types and order follow Nomad,
 //! because the CLI prints them unchanged.

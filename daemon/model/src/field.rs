@@ -87,7 +87,8 @@ pub fn read<'de, A: MapAccess<'de>, T: Deserialize<'de> + Default>(map: &mut A, 
     }
 }
 
-/// Parses a value from a borrowed string. serde's `Cow` would copy it first, and an allocation has a dozen such fields.
+/// Parses a value from a borrowed string. serde's `Cow` would copy it first, and a Nomad allocation has a dozen such
+/// fields.
 pub fn parse_str<'de, D: Deserializer<'de>, T, E: std::fmt::Display>(
     deserializer: D,
     parse: fn(&str) -> Result<T, E>,

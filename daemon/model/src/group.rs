@@ -1,4 +1,4 @@
-//! The canonical task group and its blocks.
+//! The task group and its blocks, as servers store them, with all defaults applied.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! A sorted map for few entries, stored in one vector.
 //!
-//! A `BTreeMap` node has space for eleven entries, but an allocation typically has one or two tasks and a task event
-//! one detail, and a server may hold a million of them. The interface and encoding match `BTreeMap`.
+//! A `BTreeMap` node has space for eleven entries, but a Nomad allocation typically has one or two tasks, a task event
+//! has one entry in `Details`, and a server may hold a million of them. The interface and encoding match `BTreeMap`.
 
 use std::borrow::Borrow;
 use std::fmt;

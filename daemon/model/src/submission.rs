@@ -1,7 +1,7 @@
 //! Plans: the scheduler's changes for one evaluation, and their results.
 //!
-//! The Raft log stores plans in this form. Resources and metrics that placements share are stored once per batch, so an
-//! entry carries only what differs per allocation.
+//! The Raft log stores plans in this form. Resources and metrics that placements share are stored once per
+//! [`PlacementBatch`], so an entry carries only what differs per allocation.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The canonical task and its blocks.
+//! The task and its blocks, as servers store them, with all defaults applied.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,8 @@ api_struct! {
         pub change_signal: String = "ChangeSignal",
         pub dest_path: String = "DestPath",
         pub embedded_tmpl: String = "EmbeddedTmpl",
-        /// Not in Nomad: `go` or `tera`. Empty means tera for a source that ends in `.tera`, and Go otherwise.
+        /// Not in Nomad: the template language, `go` or `tera` (Jinja-like). Empty means tera for a source that ends in
+        /// `.tera`, and Go otherwise.
         pub engine: String = "Engine" [omit_empty],
         pub envvars: bool = "Envvars",
         pub err_missing_key: bool = "ErrMissingKey",

@@ -1,7 +1,8 @@
 //! Compares job versions, to decide whether a registration creates a version and whether an update replaces
 //! allocations.
 //!
-//! The reconciler calls `tasks_updated` for each group, and registration calls `specification_changed`. Both are pure.
+//! The scheduler's reconciler calls `tasks_updated` for each group, and job registration calls `specification_changed`.
+//! Both are pure.
 
 use std::collections::BTreeMap;
 
@@ -151,7 +152,7 @@ fn task_updated(
         ("volume_mount", *volume_mounts != new_task.volume_mounts),
         ("identity", *identity != new_task.identity || *identities != new_task.identities),
         ("logs.disabled", log_config.disabled != new_task.log_config.disabled),
-        // The executor reads its log limits once, when the task starts.
+        // The executor (the per-task monitor process) reads its log limits once, when the task starts.
         ("logs", !log_config.disabled && *log_config != new_task.log_config),
         ("lifecycle", *lifecycle != new_task.lifecycle),
         // A container falls back to its image's STOPSIGNAL, which is resolved when it starts.

@@ -67,7 +67,7 @@ api_struct! {
         pub allocations: Vec<AllocationListStub> = "Allocations",
         pub attachment_mode: String = "AttachmentMode",
         pub capacity: i64 = "Capacity",
-        /// Not in Nomad: every claim with the step that its release has reached.
+        /// Not in Nomad: every claim, with how far releasing it has progressed.
         pub claims: Vec<CSIClaimStatus> = "Claims" [omit_empty],
         pub clone_id: String = "CloneID",
         pub context: BTreeMap<String, String> = "Context",
@@ -77,7 +77,8 @@ api_struct! {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
         pub external_id: String = "ExternalID",
-        /// Not in Nomad: how long after its node went down a claim is released without confirmation; 0 means never.
+        /// Not in Nomad: how long after its node went down a claim is released without the node confirming the unmount;
+        /// 0 means never.
         pub force_detach_after: Duration = "ForceDetachAfter" [omit_empty],
         pub id: String = "ID",
         pub modify_index: u64 = "ModifyIndex",

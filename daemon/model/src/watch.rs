@@ -39,7 +39,8 @@ pub enum DataKey {
     Kv { key: SharedStr },
     /// The KV `entries` whose key starts with the prefix, in order.
     KvTree { prefix: SharedStr },
-    /// The `grant` of a token's secret or of a workload identity; an empty secret is the anonymous token.
+    /// The `grant` (resolved ACL permissions) of a token's secret or of a workload identity; an empty secret is the
+    /// anonymous token.
     Token { secret: Redacted<String> },
     /// The `grant` of a task. With an empty task name, that of its group.
     Workload { allocation: AllocationId, task: SharedStr },

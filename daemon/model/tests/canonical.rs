@@ -1,4 +1,7 @@
-//! The canonical job matches Nomad's response for a submitted one, and converting back and forth loses nothing.
+//! The canonical job (as servers store it, with all defaults) matches Nomad's response for a submitted one, and
+//! converting back and forth loses nothing.
+//!
+//! `peer` reads HTTP exchanges recorded from real Nomad. The corpus is a set of job files with their golden JSON.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -19,7 +22,7 @@ fn parsed_job_canonicalizes_to_nomads_response() {
         return;
     };
     let job = canonicalize(serde_json::from_value(parsed).unwrap(), &JobDefaults::default()).unwrap();
-    // Ignore the fields that servers set at registration, and the constraints that admission adds.
+    // Ignore the fields that servers set at registration, and the implied constraints that they add.
     for name in ["CreateIndex", "JobModifyIndex", "ModifyIndex", "SubmitTime"] {
         recorded[name] = json!(0);
     }

@@ -1,4 +1,5 @@
-//! Client-side defaults: they leave every golden job of the corpus unchanged, and a minimal job gets Nomad's values.
+//! The defaults of Nomad's API client: they leave every golden job of the corpus (job files with their expected JSON)
+//! unchanged, and a minimal job gets Nomad's values.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -36,8 +37,8 @@ fn filling_defaults_leaves_golden_jobs_unchanged() {
     assert_eq!(count, 193);
 }
 
-/// Treats null, zero, empty and absent as equal, because some golden files come from an older release without later
-/// fields.
+/// Treats null, zero, empty and absent as equal, because some golden files (those with a `golden_note`) come from an
+/// older Nomad without later fields.
 fn without_zero_values(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields

@@ -1,4 +1,6 @@
 //! Job diffs match every recorded plan, and equal jobs have an empty diff.
+//!
+//! `peer` reads HTTP exchanges recorded from real Nomad. The corpus is a set of job files with their golden JSON.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 

@@ -1,5 +1,5 @@
-//! The corpus's golden jobs round-trip through the API types: unchanged, in random letter case, with nulls, and in
-//! stored form.
+//! The golden jobs of the corpus (job files with their expected JSON) round-trip through the API types: unchanged, in
+//! random letter case, with nulls, and in stored form (MessagePack).
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -23,7 +23,7 @@ fn corpus_dir() -> Option<PathBuf> {
     None
 }
 
-/// Every golden job by its path, with a flag for those from an older release.
+/// Every golden job by its path, with a flag for those from an older Nomad release.
 fn golden_jobs() -> Vec<(String, bool, Value)> {
     let Some(directory) = corpus_dir() else { return Vec::new() };
     let read = |path: PathBuf| -> Value { serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap() };

@@ -10,7 +10,7 @@ use crate::configuration::{Configuration, plugin_type};
 use crate::namespace;
 use crate::plugin::{self, PluginEnv, PluginError, PortMapping};
 
-/// The name of the interface inside a namespace.
+/// The name of the interface inside a network namespace.
 pub const INTERFACE: &str = "eth0";
 
 /// The per-allocation arguments of a CNI call.

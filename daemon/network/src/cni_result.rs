@@ -1,4 +1,4 @@
-//! Parses a CNI result into the interface, addresses and DNS settings of a network. Pure.
+//! Parses a CNI result into the interface, addresses and DNS settings of a network namespace. It does no I/O.
 
 use std::net::IpAddr;
 

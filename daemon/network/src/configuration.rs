@@ -39,7 +39,7 @@ pub struct Bridge {
     pub subnet6: Option<String>,
     /// Hairpin mode (`client.bridge_network_hairpin_mode`).
     pub hairpin: Hairpin,
-    /// Where the `host-local` plugin records address leases. Like the networks, it must not survive a reboot.
+    /// Where the `host-local` plugin records address leases. Like the network namespaces, it must not survive a reboot.
     pub ipam_dir: PathBuf,
 }
 

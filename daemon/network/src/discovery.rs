@@ -1,4 +1,5 @@
-//! The interface between allocation networks and the agent's DNS and catalog listeners.
+//! The interface between allocation networks and the agent's listeners for DNS and for the Consul-compatible catalog
+//! API.
 
 use std::fmt::Debug;
 use std::pin::Pin;
@@ -11,7 +12,7 @@ use crate::resolver::TaskResolver;
 pub struct Discovery {
     /// The listeners that release their port to a job's static port.
     pub listeners: Option<Arc<dyn ReleasePorts>>,
-    /// Redirects the DNS queries of isolated tasks to the agent.
+    /// Redirects the DNS queries of isolated tasks (those with their own `/etc/resolv.conf`) to the agent.
     pub resolver: Option<Arc<TaskResolver>>,
 }
 

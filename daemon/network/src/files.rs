@@ -25,7 +25,8 @@ pub fn render_hosts(gateway: Option<IpAddr>, addresses: &[&str], hostname: &str)
 }
 
 /// Renders `resolv.conf` from the requested values, with the host's as defaults. A separate namespace cannot reach the
-/// host's loopback, so those name servers are dropped; `upstream` then supplies the servers behind the host's stub.
+/// host's loopback, so those name servers are dropped; `upstream_conf` then supplies the servers behind the host's
+/// stub.
 pub fn render_resolv_conf(
     requested: Option<&DNSConfig>,
     host: &str,
@@ -74,7 +75,8 @@ pub(crate) fn ipv4_servers(text: &str) -> Vec<Ipv4Addr> {
     parse_resolv_conf(text).0.iter().filter_map(|server| server.parse().ok()).collect()
 }
 
-/// Rewrites a `resolv.conf` so that queries go to `first` before any other server.
+/// Rewrites a `resolv.conf` so that queries go to `first` before any other server. Firewall rules redirect the queries
+/// for `first` to the agent.
 pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
     let (mut servers, searches, mut options) = parse_resolv_conf(text);
     // Queries over IPv6 are not redirected, and musl would accept their NXDOMAIN. IPv6 servers are retained only if

@@ -1,7 +1,8 @@
 //! Allocation networking: network namespaces, CNI plugins, `hosts` and `resolv.conf`, and host port conflicts.
 //!
-//! This crate knows nothing about jobs. The client requests a mode, ports and names, and passes the namespace to the
-//! drivers. Each network is recorded on disk, so that a restarted agent can restore or remove it.
+//! This crate knows nothing about jobs. The Nomad client requests a mode, ports, a hostname and DNS settings, and
+//! passes the namespace to the task drivers. Each network is recorded on disk, so that a restarted agent can restore or
+//! remove it.
 
 pub mod chain;
 pub mod cni_result;

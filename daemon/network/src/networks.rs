@@ -1,7 +1,8 @@
-//! Sets up and tears down allocation networks, and restores those of a previous agent.
+//! Sets up and tears down allocation networks, and restores those of a previous agent (this host's agent before a
+//! restart).
 //!
-//! Each network has a directory with its namespace, its record, and the files that its tasks see. The directory is
-//! removed only after a complete teardown, so that a failed teardown is retried.
+//! Each network has a directory with its namespace, its record (the persisted setup state), and the files that its
+//! tasks see. The directory is removed only after a complete teardown, so that a failed teardown is retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -30,7 +31,7 @@ use crate::{cni_result, rules};
 
 /// How many networks are set up or torn down at once. Plugins mostly wait for the global iptables lock.
 const MAX_CONCURRENT: usize = 4;
-/// The maximum number of setup attempts. Concurrent plugins race to create the same chains.
+/// The maximum number of setup attempts. Concurrent plugins race to create the same iptables chains.
 const MAX_ATTEMPTS: u32 = 3;
 /// The first backoff between attempts.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -54,7 +55,7 @@ pub struct Config {
     pub bridge: Bridge,
     /// The timeout of one plugin call.
     pub plugin_timeout: Duration,
-    /// The agent's DNS and catalog listeners.
+    /// The agent's listeners for DNS and the service catalog API.
     pub discovery: Discovery,
 }
 
@@ -76,7 +77,7 @@ impl Config {
 /// The network mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// The host's network. Only the files are created.
+    /// The host's network. Only the files that tasks see, such as `resolv.conf`, are created.
     #[default]
     Host,
     /// A namespace with nothing but a loopback device.
@@ -227,7 +228,8 @@ impl Networks {
         }
     }
 
-    /// The `resolv.conf` with which an isolated task on the host's network resolves through the agent, if it can.
+    /// The `resolv.conf` with which a task that has its own root file system but uses the host's network resolves
+    /// through the agent, if it can.
     pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
         self.config.discovery.resolver.as_ref()?.host_resolv_conf().await
     }

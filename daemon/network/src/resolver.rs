@@ -1,4 +1,4 @@
-//! Redirects the DNS queries of isolated tasks to the agent.
+//! Redirects the DNS queries of isolated tasks (those with their own `/etc/resolv.conf`) to the agent.
 //!
 //! A task's `resolv.conf` keeps the host's name servers, so names still resolve while the agent is down. While the
 //! agent runs, an nftables table redirects the queries to it; nothing listens on port 53. The table is owned by an

@@ -1,4 +1,6 @@
 //! The schema of the file, the `job` block and the blocks that a job or group may contain.
+//!
+//! Each entry gives the name in HCL, then the name in Nomad's JSON API. An empty API name keeps it out of the JSON.
 
 use super::group::GROUP;
 use super::task::{SECRET, TASK, VAULT};

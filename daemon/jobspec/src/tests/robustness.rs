@@ -170,7 +170,7 @@ pub(super) fn small_rsa_key() -> (BigUint, BigUint, String) {
     (modulus, public_exponent, format!("-----BEGIN RSA PRIVATE KEY-----\n{text}\n-----END RSA PRIVATE KEY-----\n"))
 }
 
-/// Returns the files to mutate: the corpus if it is available, and a few that use every feature.
+/// Returns the files to mutate: the shared corpus of job files if it is available, and a few that use every feature.
 fn seed_files() -> Vec<String> {
     fn walk(dir: &Path, out: &mut Vec<String>) {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {

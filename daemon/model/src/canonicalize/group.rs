@@ -1,4 +1,5 @@
-//! Converts a group and its blocks to and from their canonical form.
+//! Converts a group and its blocks between their submitted form (`spec::`) and their canonical form, which servers
+//! store with all defaults filled in.
 
 use std::collections::BTreeMap;
 

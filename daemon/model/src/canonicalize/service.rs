@@ -1,4 +1,5 @@
-//! Converts a service and its checks to and from their canonical form.
+//! Converts a service and its checks between their submitted form (`spec::`) and their canonical form, which servers
+//! store with all defaults filled in.
 
 use super::{JobContext, convert_non_empty, non_empty_list, non_empty_map};
 use crate::service::{CheckRestart, Service, ServiceCheck};
@@ -88,7 +89,7 @@ fn interpolate_name(submitted: &str, variables: &[(&str, &str)]) -> String {
         let replacement = part.split_once('}').and_then(|(reference, after)| {
             variables.iter().find(|(variable, _)| *variable == reference).map(|(_, value)| [*value, after])
         });
-        // Stop expanding a name that is already far too long; admission will reject it.
+        // Stop expanding a name that is already far too long; job validation will reject it.
         match replacement.filter(|_| name.len() < 1024) {
             Some(segments) => name.extend(segments),
             None => name.extend(["${", part]),

@@ -1,4 +1,5 @@
-//! Converts a task and its blocks to and from their canonical form.
+//! Converts a task and its blocks between their submitted form (`spec::`) and their canonical form, which servers store
+//! with all defaults filled in.
 
 use super::{JobContext, convert_non_empty, group, non_empty_list, non_empty_map, non_zero, seconds, service};
 use crate::group::{Affinity, RestartPolicy};

@@ -1,4 +1,5 @@
-//! Diffs of groups: their fields, blocks, networks, volumes and tasks.
+//! Diffs of groups: their fields, blocks, networks, volumes and tasks. `detail` selects whether a changed block also
+//! lists its unchanged fields.
 
 use std::collections::BTreeSet;
 

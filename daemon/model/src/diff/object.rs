@@ -1,4 +1,5 @@
-//! Building blocks for diffs: fields, string sets, blocks, and their order.
+//! Building blocks for job diffs: fields, string sets, blocks, and their order. The two sides are the old and the new
+//! job.
 //!
 //! A block is flattened into a map of strings keyed by its API field names, so that no field can be forgotten.
 
@@ -30,7 +31,7 @@ impl Kind {
         }
     }
 
-    /// The type of change, given which sides are present.
+    /// The type of change, given whether the old and the new block exist.
     pub(super) fn from_sides<T>(old: Option<&T>, new: Option<&T>) -> Self {
         match (old, new) {
             (None, None) => Self::None,

@@ -1,4 +1,4 @@
-//! Diffs of services and their checks.
+//! Diffs of services and their checks. `detail` selects whether a changed block also lists its unchanged fields.
 
 use super::object::{diff_block, diff_keyed_blocks, diff_scalar_block, diff_string_set};
 use super::{Detail, list_field, task};
@@ -80,7 +80,7 @@ fn diff_check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: De
     diff_block("Check", old, new, &[], objects, detail)
 }
 
-/// Registration rejects Connect, so this shows only the block's presence and its scalar fields.
+/// Job registration rejects Consul Connect, so this shows only the block's presence and its scalar fields.
 fn diff_connect(old: Option<&ConsulConnect>, new: Option<&ConsulConnect>, detail: Detail) -> Option<ObjectDiff> {
     let sidecar = |connect: Option<&ConsulConnect>| connect.and_then(|connect| connect.sidecar_service.clone());
     let task = |connect: Option<&ConsulConnect>| connect.and_then(|connect| connect.sidecar_task.clone());

@@ -1,4 +1,5 @@
-//! Diffs of tasks: their fields, driver configuration, resources and blocks.
+//! Diffs of tasks: their fields, driver configuration, resources and blocks. `detail` selects whether a changed block
+//! also lists its unchanged fields.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Nomad's client-side defaults for omitted fields.
+//! Nomad's client-side defaults for omitted fields: those that its API client applies.
 //!
 //! `job run`, `job plan` and `/v1/jobs/parse` (with `Canonicalize`) call `Job::fill_defaults` before a server sees the
 //! job. It never fails, never overrides a given value, and is idempotent.
@@ -48,8 +48,8 @@ fn override_with<T: Clone>(slot: &mut Option<T>, overrides: &Option<T>) {
 }
 
 impl Job {
-    /// Rejects overlong names and other strings that the canonical form copies into every nested block, because the
-    /// copies could exhaust memory. Call this on untrusted jobs before filling in defaults.
+    /// Rejects overlong names and other strings that `canonicalize` copies into every nested block, because the copies
+    /// could exhaust memory. Call this on untrusted jobs before filling in defaults.
     pub fn check_names(&self) -> Result<(), NameTooLong> {
         let groups = || self.task_groups.iter().flatten();
         let tasks = || groups().flat_map(|group| group.tasks.iter().flatten());

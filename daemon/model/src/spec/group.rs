@@ -87,7 +87,7 @@ api_struct! {
         pub spread_target: Option<Vec<SpreadTarget>> = "SpreadTarget",
     }
 
-    /// The share of one value, in percent.
+    /// The percentage of allocations for one value of a spread's attribute.
     pub struct SpreadTarget {
         pub value: String = "Value",
         pub percent: u64 = "Percent",

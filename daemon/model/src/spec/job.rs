@@ -1,4 +1,4 @@
-//! The job and its own blocks, as written.
+//! The job and its own blocks, as submitted.
 //!
 //! Field order is Nomad's, because `job run -output` prints it.
 

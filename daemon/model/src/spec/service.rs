@@ -1,4 +1,4 @@
-//! Services and their checks, as written.
+//! Services and their checks, as submitted in a job.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The task and its blocks, as written.
+//! The task and its blocks, as submitted in a job.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ api_struct! {
         pub vault_grace: Option<Duration> = "VaultGrace",
         pub wait: Option<WaitConfig> = "Wait",
         pub err_missing_key: Option<bool> = "ErrMissingKey",
-        /// Not in Nomad: `go` or `tera`.
+        /// Not in Nomad: the template language, `go` or `tera` (Jinja-like).
         pub engine: Option<String> = "Engine" [omit_empty],
     }
 

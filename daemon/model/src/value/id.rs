@@ -32,7 +32,8 @@ macro_rules! ids {
             /// The first eight characters, as the CLI shows IDs.
             pub fn short(self) -> String { let mut text = self.to_string(); text.truncate(8); text }
         }
-        /// Compares as one integer. Tables are searched by ID constantly, and calling `memcmp` for 16 bytes is slower.
+        /// Compares as one integer. State tables are searched by ID constantly, and calling `memcmp` for 16 bytes is
+        /// slower.
         impl Ord for $name {
             fn cmp(&self, other: &Self) -> Ordering {
                 u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))

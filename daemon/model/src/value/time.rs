@@ -239,7 +239,7 @@ impl Time {
     }
 }
 
-/// Days since 1970 of a proleptic Gregorian date.
+/// Days since 1970 of a proleptic Gregorian ("civil") date. An era is a cycle of 400 years.
 fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
@@ -248,7 +248,7 @@ fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
-/// The Gregorian date of a count of days since 1970.
+/// The Gregorian date of a count of days since 1970. The shifted values count from 1 March of year 0.
 fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));

@@ -70,7 +70,8 @@ pub enum VolumeOperation {
     ListSnapshots { plugin_id: String, secrets: SecretMap, per_page: i32, next_token: String },
     /// `ListVolumes`; fills `volumes` and `next_token`.
     ListVolumes { plugin_id: String, per_page: i32, next_token: String },
-    /// Runs a host volume plugin's `create` and advertises the volume; fills `host_path` and `capacity`.
+    /// Runs a host volume plugin's `create` and advertises the volume in the node's `HostVolumes`; fills `host_path`
+    /// and `capacity`.
     HostCreate { volume: HostVolume },
     /// Advertises an existing directory as a host volume.
     HostRegister { volume: HostVolume },

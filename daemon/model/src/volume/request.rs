@@ -80,7 +80,8 @@ api_struct! {
         pub job_id: String = "JobID",
         /// `read` or `write`.
         pub mode: String = "Mode",
-        /// `taken`, `unpublishing` or `node-detached`.
+        /// How far releasing the claim has progressed: `taken` (in use), `unpublishing` (the allocation is terminal) or
+        /// `node-detached` (unmounted, but the controller has yet to detach it).
         pub step: String = "Step",
         pub last_error: String = "LastError",
     }

@@ -23,7 +23,8 @@ pub struct Servers {
     pub first_on_bridge: BTreeSet<Ipv4Addr>,
 }
 
-/// The first name server of tasks on the host's network. Each agent of a host has its own, and keeps it across restarts.
+/// The first name server of tasks on the host's network: a loopback address hashed from the path of their
+/// `resolv.conf`. Each agent of a host has its own, and keeps it across restarts.
 pub fn host_address(file: &Path) -> Ipv4Addr {
     let fnv = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
     let [.., high, low] = file.as_os_str().as_bytes().iter().fold(0x811c_9dc5, fnv).to_be_bytes();

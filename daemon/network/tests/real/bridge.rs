@@ -1,4 +1,5 @@
-//! Bridge networks: setup, connectivity and cleanup.
+//! Bridge networks: setup, connectivity and cleanup. Each test runs in a new network namespace that acts as the host,
+//! at 10.99.0.1.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};

@@ -1,4 +1,5 @@
-//! DNS query redirection, with real nftables rules. Echo sockets mock the agent.
+//! DNS query redirection, with real nftables rules. Echo sockets mock the agent. `up0` is the test host's uplink
+//! interface.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, UdpSocket};

@@ -70,7 +70,8 @@ impl TestHost {
         }
         assert_eq!(self.leftovers(), NO_LEFTOVERS);
     }
-    /// Lists everything that plugins leave on a host: namespaces, veth pairs, address leases and per-allocation rules.
+    /// Lists everything that plugins leave on a host: namespaces, veth pairs, address leases and per-allocation rules
+    /// (`rules` counts NAT rules, `admitted` the firewall's rules for single addresses).
     pub fn leftovers(&self) -> String {
         let addresses = self.directory.path().join("addresses");
         let networks = self.directory.path().join("networks");
@@ -89,7 +90,8 @@ impl TestHost {
 /// The result of `TestHost::leftovers` on a clean host.
 pub const NO_LEFTOVERS: &str = "veth=0 rules=0 admitted=0";
 
-/// The path of the executor, which a workspace build puts above the directory of test binaries.
+/// The path of `nomadd-executor`, the helper that creates network namespaces. A workspace build puts it above the
+/// directory of test binaries.
 fn executor_path() -> PathBuf {
     let test_binary = std::env::current_exe().unwrap();
     let executor = test_binary.parent().and_then(Path::parent).unwrap().join("nomadd-executor");

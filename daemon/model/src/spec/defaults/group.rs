@@ -109,7 +109,7 @@ impl ReschedulePolicy {
         let (attempts, interval, delay, function, max_delay, unlimited) = match kind {
             JobType::Service => (0, 0, 30, "exponential", 3600, true),
             JobType::Batch => (1, 24 * 3600, 5, "constant", 0, false),
-            // Servers reject this block for system jobs. Nomad's client fills in zeros.
+            // Servers reject this block for system jobs. Nomad's API client fills in zeros.
             JobType::System | JobType::SystemBatch => (0, 0, 0, "", 0, false),
         };
         set_default(&mut self.attempts, attempts);

@@ -9,7 +9,7 @@ use crate::spec::{
 };
 use crate::value::Duration;
 
-/// Makes an empty list absent, as Go's client does for these blocks.
+/// Makes an empty list absent, as Nomad's Go API client does for these blocks.
 fn none_if_empty<T>(list: &mut Option<Vec<T>>) {
     if list.as_ref().is_some_and(Vec::is_empty) {
         *list = None;
