@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::input;
 
-/// A launcher that is still running after this time is assumed to be the browser itself.
+/// If the command that opens the address is still running after this time, it is assumed to be the browser itself.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error from opening the browser.

@@ -98,7 +98,7 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
     }
 }
 
-/// Adds a second dash to long flags, up to `--` or the start of a child command.
+/// Adds a second dash to long flags, up to `--` or the program that `alloc exec` or `var lock` runs.
 fn normalize_flags(arguments: Vec<String>) -> Vec<String> {
     let command_start = child_command_start(&arguments).unwrap_or(usize::MAX);
     let mut is_past_flags = false;
@@ -123,8 +123,8 @@ fn is_long_flag(flag: &str) -> bool {
     name.len() > 1 && name.starts_with(|c: char| c.is_ascii_lowercase())
 }
 
-/// Returns the index at which a child command starts: after the allocation of `alloc exec` and `exec`, or after the
-/// path of `var lock`.
+/// Returns the index at which a child command (a program to run, with its own flags) starts: after the allocation of
+/// `alloc exec` and `exec`, or after the path of `var lock`.
 fn child_command_start(arguments: &[String]) -> Option<usize> {
     /// Flags whose value is the next argument.
     const FLAGS_WITH_VALUE: &[&str] = &[

@@ -43,7 +43,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if let Err(failure) = check_stats(&agent.stats, &args) {
         return report(failure);
     }
-    // A client forwards this request, so any response shows that it can reach a server.
+    // A client agent forwards this request, so any response shows that it can reach a server.
     match context.client.call::<Value>(Request::get("/v1/status/leader")).await {
         Err(error) if !matches!(error, ApiError::Decode(_)) => {
             report(CheckFailure::critical(format!("no server responds: {}", format_error_chain(&error))))

@@ -34,7 +34,8 @@ pub async fn allocation(context: &Context, prefix: &str, id_length: IdLength) ->
     )
 }
 
-/// Resolves a node ID prefix. `action` and `id_label` supply the wording for a failed request and for no match.
+/// Resolves a node ID prefix. `action` names the operation in the error for a failed request, and `id_label` names the
+/// prefix in the error for no match.
 pub async fn node(
     context: &Context,
     prefix: &str,

@@ -1,4 +1,4 @@
-//! `fmt`: rewrites job and configuration files in the canonical layout.
+//! `fmt`: rewrites job and configuration files with standard HCL indentation and alignment.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! `plugin status`: shows the CSI plugins and the health of their instances.
+//! `plugin status`: shows the CSI plugins and the health of their controller and node instances.
 
 use clap::Subcommand;
 use nomadd_api::ApiError;

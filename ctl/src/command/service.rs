@@ -1,4 +1,4 @@
-//! The `service` command group: the registered instances of both providers.
+//! The `service` command group: the registered service instances of both providers, `nomad` and `consul`.
 
 mod info;
 mod list;

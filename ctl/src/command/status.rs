@@ -21,7 +21,7 @@ pub struct Args {
     output: Output,
 }
 
-/// The search contexts, with their headings in the output.
+/// The object kinds that `/v1/search` covers (its "contexts"), with their headings in the output.
 const KINDS: &[(&str, &str)] = &[
     ("jobs", "Jobs"),
     ("allocs", "Allocations"),

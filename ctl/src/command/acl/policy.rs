@@ -99,7 +99,7 @@ async fn apply(args: Apply, context: &Context) -> CommandResult {
     if [&job, &group, &task].iter().any(|value| value.as_deref() == Some("")) {
         return Err(Failure::usage("-job, -group and -task must not be empty", "acl policy apply"));
     }
-    // NOMAD_NAMESPACE does not count: it would grant the policy to every workload of the namespace by accident.
+    // NOMAD_NAMESPACE is ignored: it would grant the policy to every workload of the namespace by accident.
     let job_acl = match context.namespace_flag.as_deref().filter(|namespace| !namespace.is_empty()) {
         None if job.is_some() => {
             return Err(Failure::usage("-namespace is required if -job is set", "acl policy apply"));

@@ -167,7 +167,7 @@ impl Command {
 }
 
 pub async fn bootstrap(args: Bootstrap, context: &Context) -> CommandResult {
-    // The secret is shown only once, so a template that does not work must fail first.
+    // The secret is shown only once, so an invalid output template (`-t`) must fail before the request is sent.
     args.output.render(&serde_json::to_value(AclToken::default()).unwrap_or_default())?;
     let body = BootstrapRequest { bootstrap_secret: read_secret(args.secret_file.as_deref())? };
     let token = requests::call_with_body(context, Request::put("/v1/acl/bootstrap"), &body, "bootstrapping").await?;

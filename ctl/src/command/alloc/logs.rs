@@ -105,7 +105,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
 }
 
-/// Prints one log. With `-f` it waits for a pending task, and `announce` makes both logs report that only once.
+/// Prints one log. With `-f` it waits for a pending task. Both logs share `wait_notice`, so the wait is reported once.
 async fn print_log(
     selected: &SelectedAllocation,
     task: &str,

@@ -12,12 +12,12 @@ use crate::text::{self, IdLength};
 /// How often a command that waits checks for a new allocation.
 const PLACEMENT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// An allocation, with a client for its namespace.
+/// An allocation, with an API client for its namespace.
 #[derive(Debug)]
 pub struct SelectedAllocation {
     /// The full allocation ID.
     pub id: String,
-    /// A client for the allocation's namespace.
+    /// An API client for the allocation's namespace.
     pub client: Client,
 }
 

@@ -45,7 +45,7 @@ pub const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const BYTES_PER_LINE: u64 = 256;
 /// The maximum number of bytes that are read to find the last lines.
 const MAX_TAIL_BYTES: u64 = 16 << 20;
-/// The timeout for receiving the existing part of a followed stream.
+/// The timeout for receiving the backlog: the part of a followed stream that was written before the request.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interprets `-tail`, `-n` and `-c`. The last two imply `-tail`.

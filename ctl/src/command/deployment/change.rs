@@ -37,7 +37,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns the command's name, the action for errors, and the past tense for the confirmation.
+    /// Returns the command's name, the phrase for error messages, and the past tense for the confirmation.
     fn wording(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Fail => ("deployment fail", "failing deployment", "failed"),

@@ -51,7 +51,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
         group = allocation.task_group.to_string();
     }
-    // If group and task are given, the client validates the action, because the allocation may run another job version.
+    // If group and task are given, validation is left to the allocation's node, because the allocation may run another
+    // job version.
     let mut task = args.task.clone();
     if task.is_empty() || group.is_empty() {
         let request = Request::get(resolved.path("/actions"));

@@ -1,8 +1,8 @@
 //! `job logs`: merges the logs of all allocations of a job, and prefixes each line with its source.
 //!
 //! Without `-f`, allocations are printed one after another. With it, lines are printed as they arrive, from new
-//! allocations too, until the job is dead. Log files have no timestamps, so time filters read the nodes' journals
-//! (`journal`).
+//! allocations too, until the job is dead. Log files have no timestamps, so time filters read the copy in the nodes'
+//! systemd journals (module `journal`).
 
 mod journal;
 mod reader;
@@ -163,7 +163,7 @@ trait LineSource: Send {
     fn next(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
 }
 
-/// The tasks that copy logs, and the channel they print to.
+/// The tokio tasks that copy logs, and the channel they print to.
 struct LogStreams {
     streams: JoinSet<()>,
     line_sender: mpsc::Sender<String>,

@@ -196,7 +196,7 @@ fn exit_code(response: &JobPlanResponse) -> u8 {
     let mut updates = response.annotations.iter().flat_map(|annotations| annotations.desired_tg_updates.values());
     let has_changes = updates
         .any(|update| update.place + update.stop + update.migrate + update.destructive_update + update.canary > 0);
-    // Groups that wait for a dependency will be placed later.
+    // Groups that wait for a dependency (`depends_on`, a nomadd extension) will be placed later.
     let is_waiting = response.dependencies.iter().any(|dependency| dependency.state == DependencyState::Waiting);
     u8::from(differs && (has_changes || is_waiting))
 }

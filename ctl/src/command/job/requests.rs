@@ -43,7 +43,7 @@ pub async fn fetch_dependencies(client: &Client, job: &str) -> Result<Vec<Depend
     Ok(response.map_err(|error| Failure::request("querying job dependencies", &error))?.value.unwrap_or_default())
 }
 
-/// Fetches the allocations of a job, newest first.
+/// Fetches the allocations of a job, newest first, optionally with those of earlier jobs with the same ID.
 pub async fn fetch_allocations(
     resolved: &ResolvedJob,
     context: &Context,

@@ -7,12 +7,12 @@ use crate::failure::{Failure, program_name};
 use crate::table::Table;
 use crate::text;
 
-/// A job, with a client for its namespace.
+/// A job, with an API client for its namespace.
 #[derive(Debug)]
 pub struct ResolvedJob {
     /// The job's id.
     pub id: String,
-    /// A client for the job's namespace.
+    /// An API client for the job's namespace.
     pub client: Client,
 }
 

@@ -150,7 +150,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(0)
 }
 
-/// Reports a failed restart. Returns 1 if the user chooses to continue. With `-yes` there is no prompt, so it aborts.
+/// Reports a failed restart. If the user chooses to continue, returns 1 to add to the failure count. With `-yes` there
+/// is no prompt, so it aborts.
 fn handle_error(failure: &Failure, args: &Args) -> Result<usize, Failure> {
     eprintln!("{}", failure.message);
     if args.on_error == "fail" || args.yes || !confirm::prompt("Proceed with the next allocations?")? {

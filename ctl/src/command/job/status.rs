@@ -54,7 +54,8 @@ pub struct JobView {
     pub deployment: Option<Deployment>,
     /// The jobs that were launched or dispatched from it.
     pub children: Vec<JobListStub>,
-    /// The state of its `depends_on` blocks.
+    /// The state of its `depends_on` blocks, a nomadd extension that delays placement until other jobs or groups are
+    /// ready.
     pub dependencies: Vec<DependencyStatus>,
 }
 

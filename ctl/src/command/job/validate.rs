@@ -53,7 +53,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     Ok(0)
 }
 
-/// A stand-in cluster in which every namespace and node pool exists.
+/// A stand-in for the cluster's state in which every namespace and node pool exists.
 #[derive(Default)]
 struct PermissiveCluster {
     namespace: Namespace,

@@ -15,7 +15,7 @@ const EXIT_NOTHING_RAN: u8 = 125;
 /// The exit code if `max_run_duration` was exceeded, as in `timeout`.
 const EXIT_TIMED_OUT: u8 = 124;
 
-/// How often a job that waits for a dependency is checked.
+/// How often a job that waits for a dependency (`depends_on`, a nomadd extension) is checked.
 const DEPENDENCY_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The outcome of a job, ordered by severity. The most severe outcome among the allocations counts.

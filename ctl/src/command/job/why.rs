@@ -28,7 +28,7 @@ struct WhyResponse {
     status: String,
 }
 
-/// One deviation from the desired state.
+/// One way in which the job deviates from its desired state.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Explanation {

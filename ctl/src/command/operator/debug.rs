@@ -1,7 +1,7 @@
 //! `operator debug`: captures state, metrics and logs of all reachable agents into one archive.
 //!
-//! `agents` selects the agents, `capture` queries them, `mask` removes secrets and `directory` packs the result. Failed
-//! requests are listed in `index.json`, so an unresponsive agent never fails the capture.
+//! The module `agents` selects the agents, `capture` queries them, `mask` removes secrets and `directory` packs the
+//! result. Failed requests are listed in `index.json`, so an unresponsive agent never fails the capture.
 
 mod agents;
 mod capture;

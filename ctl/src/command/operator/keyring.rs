@@ -1,5 +1,5 @@
-//! `operator root keyring`: manages the root keys, which sign identities and encrypt variables. Only `export` reveals
-//! them.
+//! `operator root keyring`: manages the root keys, which sign workload identities and encrypt variables. Only `export`
+//! reveals them.
 
 use std::path::Path;
 

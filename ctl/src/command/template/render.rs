@@ -12,7 +12,8 @@ use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::input;
 
-/// Each level of nested lookups takes one pass.
+/// The limit on render passes. A pass reveals which data the template reads, so each level of nested lookups takes one
+/// more.
 const MAX_PASSES: usize = 64;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 

@@ -18,7 +18,7 @@ const ALL_NAMESPACES: &str = "*";
 
 pub(super) struct ApiDataSource<'a> {
     client: &'a Client,
-    /// The queries of the current render, each with the index of its response.
+    /// The requests of the current render, each with the index of its response, to repeat as blocking queries.
     queries: Vec<Request>,
     nodes: Option<Vec<NodeListStub>>,
 }
@@ -89,7 +89,7 @@ impl<'a> ApiDataSource<'a> {
                 value.entries =
                     self.get(nomadd_api::kv_request(prefix).query("recurse", true)).await?.unwrap_or_default();
             }
-            // These keys hold ACL grants, which no template function reads.
+            // These keys stand for the permissions of an ACL token or a workload, which no template function reads.
             DataKey::Token { .. } | DataKey::Workload { .. } => {}
             DataKey::Variables { namespace, prefix } => {
                 value.variables =

@@ -1,5 +1,5 @@
-//! Reads a job's log lines from the journals of its nodes, and merges them by timestamp. Each journal is read through
-//! its node's agent, so this works remotely.
+//! Reads a job's log lines from the systemd journals of its nodes, and merges them by timestamp. Each journal is read
+//! through its node's agent, so this works remotely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// Buffers the last lines until the end of the backlog, and passes lines through after that or without a limit.
+/// Buffers the last lines of a log's existing content. After `flush`, or without a limit, lines pass through.
 #[derive(Debug)]
 pub struct Tail {
     limit: Option<usize>,

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Returns the directory of recordings, if it exists. With CI=true it is required.
+/// Returns the directory of HTTP exchanges and CLI output recorded from Nomad, if it exists. With CI=true it is
+/// required.
 fn recordings_dir() -> Option<std::path::PathBuf> {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer");
     assert!(

@@ -43,7 +43,7 @@ pub enum SystemJobs {
     Ignore,
 }
 
-/// The allocations of a node at an index.
+/// The allocations of a node, with the Raft index for the next blocking query.
 #[derive(Clone, Debug, Default)]
 pub struct AllocationList {
     index: u64,

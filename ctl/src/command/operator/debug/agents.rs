@@ -1,4 +1,4 @@
-//! Selects the servers and nodes to capture, and records why others are skipped.
+//! Selects the servers and nodes whose data `operator debug` captures, and records why others are skipped.
 
 use nomadd_api::{ApiError, Client, Request};
 use serde_json::Value;

@@ -139,7 +139,8 @@ impl Capture {
         }
     }
 
-    /// Writes the index. Returns the directory, the number of failed requests and the number of files.
+    /// Writes `index.json`, the summary of the capture. Returns the directory, the number of failed requests and the
+    /// number of files.
     pub(super) fn finish(self, mut index: Value) -> Result<(CaptureDir, usize, usize), WriteError> {
         if let Some(write_error) = self.write_error.into_inner() {
             return Err(write_error);
@@ -226,7 +227,7 @@ impl Capture {
         .await;
     }
 
-    /// Captures lists, metrics and tasks at each interval.
+    /// Captures lists, metrics and each agent's background (tokio) tasks at each interval.
     async fn capture_intervals(&self, agents: &[Agent<'_>], options: &CaptureOptions, start: Instant) {
         let count = (options.duration.as_nanos() / options.interval.as_nanos().max(1)).max(1);
         for round in 0..u32::try_from(count).unwrap_or(u32::MAX) {
@@ -415,7 +416,7 @@ impl Capture {
     }
 }
 
-/// Runs `task` for each item, with bounded concurrency.
+/// Runs `action` for each item, with bounded concurrency.
 async fn for_each_concurrent<'a, T, F: Future<Output = ()>>(items: &'a [T], task: impl Fn(&'a T) -> F) {
     stream::iter(items).map(task).buffer_unordered(MAX_CONCURRENT_REQUESTS).for_each(|()| async {}).await;
 }

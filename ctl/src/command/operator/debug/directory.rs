@@ -1,4 +1,4 @@
-//! The directory that holds a capture, readable only by its owner, and its packing into a `.tar.gz`.
+//! The directory that holds an `operator debug` capture, readable only by its owner, and its packing into a `.tar.gz`.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! Progress output of a capture: log lines, and a status line on a terminal.
+//! Progress output of an `operator debug` capture: log lines, and a status line on a terminal.
 
 use std::io::Write as _;
 use std::time::Duration;
