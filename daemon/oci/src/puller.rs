@@ -1,5 +1,5 @@
-//! Runs the helper to pull images, with a concurrency limit and a timeout. Tasks that need the same image queue on a
-//! per-image lock before they take one of the shared slots.
+//! Runs the helper program `nomadd-image` to pull images, with a concurrency limit and a timeout. Nomad tasks that need
+//! the same image queue on a per-image lock before they take one of the concurrent pull slots.
 //!
 //! A pull is killed when its task stops waiting for it. If the agent exits, the helper sees its request pipe close and
 //! exits too.
@@ -43,7 +43,7 @@ pub struct Puller {
 type ImageLock = tokio::sync::Mutex<Option<PullOutcome>>;
 
 /// The result of a pull, shared with tasks that requested the image before the pull started. `started_at` is a value of
-/// `Puller::sequence`, not a time.
+/// `Puller::sequence`.
 #[derive(Debug)]
 struct PullOutcome {
     started_at: u64,
@@ -230,7 +230,7 @@ impl Puller {
             match serde_json::from_slice(&line) {
                 Ok(Event::Progress(update)) => progress(update),
                 Ok(Event::Ready { manifest }) => {
-                    // The helper is still syncing the layers. Let it finish in the background.
+                    // The helper is still syncing the layers to disk. Let it finish in the background.
                     drop(child.0.take());
                     return Ok(manifest);
                 }

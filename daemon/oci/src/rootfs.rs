@@ -169,8 +169,8 @@ pub fn release(store: &Store, id: &str) -> Result<(), RootfsError> {
     let directory = rootfs_directory(store, id)?;
     let root = directory.join("root");
     unmount(&root)?;
-    // Update the last use before removing the record, so that a concurrent garbage collection sees at least one of
-    // them.
+    // Update the last use before removing the record, so that a concurrent garbage collection sees either the record or
+    // the recent use.
     if let Ok(Some(record)) = RootfsRecord::read(&directory) {
         store.mark_used(&record.manifest);
     }

@@ -1,11 +1,13 @@
-//! The image store: manifests and configs as blobs by digest, each layer unpacked once, image names, and their users.
+//! The image store: manifests and configs as blobs by digest, each layer unpacked once, image names, and the container
+//! root file systems (`roots`) that use them.
 //!
-//! The agent and its helpers share the store through file locks. `lock` is held shared to add or use data, and
-//! exclusively to remove it. `locks/DIGEST` is held exclusively to unpack that layer, or shared to pull the image of
-//! that manifest; a pull therefore needs `lock` only at its start and end.
+//! The agent and its helper processes (`nomadd-image`) share the store through file locks. `lock` is held shared to add
+//! or use data, and exclusively to remove it. `locks/DIGEST` is held exclusively to unpack that layer, or shared to
+//! pull the image of that manifest; a pull therefore needs `lock` only at its start and end.
 //!
 //! Everything is written to a temporary path and renamed. A layer is valid only with its `about.json`. Layers from an
-//! earlier boot that are not marked as synced may be torn by a power failure and are removed when the store is opened.
+//! earlier boot that are not marked as synced may be torn (partly written) by a power failure and are removed when the
+//! store is opened.
 
 mod files;
 mod gc;
@@ -120,8 +122,8 @@ fn touch(name_path: &Path) {
 }
 
 impl Store {
-    /// Opens or creates a store. Data left incomplete by a power failure or a killed helper is moved to the trash and
-    /// deleted on a background thread, which may take minutes.
+    /// Opens or creates a store. Data left incomplete by a power failure or a killed helper is moved to the trash
+    /// (renamed aside in `tmp`) and deleted on a background thread, which may take minutes.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, StoreError> {
         let store = Self::from_existing(root);
         if let Some(path) = store.foreign_directory() {

@@ -1,9 +1,9 @@
 //! The snapshot file format, used in the data directory and by `operator snapshot save`.
 //!
-//! A file has a header, the state's stream in checksummed chunks, and a trailer with the total length and checksum.
-//! Since format 2 the chunks are LZ4 blocks; field names dominate the stream, so it shrinks to a sixth. Nothing in a
-//! file is trusted until the trailer has been verified. A snapshot is rejected if it needs a newer command set (a
-//! numbered group of Raft commands) than this server supports.
+//! A file has a header, the serialized cluster state ("the stream") in checksummed chunks, and a trailer with the total
+//! length and checksum. Since format 2 the chunks are LZ4 blocks; field names dominate the stream, so it shrinks to a
+//! sixth. Nothing in a file is trusted until the trailer has been verified. A snapshot is rejected if it needs a newer
+//! command set (a numbered group of Raft commands) than this server supports.
 
 use std::io::{self, Read, Write};
 

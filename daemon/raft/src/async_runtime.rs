@@ -1,6 +1,7 @@
 //! The async runtime for openraft: tokio, with seeded randomness and without sub-microsecond sleeps.
 //!
-//! Random numbers come from the node's random source (`with_random_source`), so that a simulation reproduces its elections.
+//! Random numbers come from the Raft node's random source (`with_random_source`), so that a deterministic test with the
+//! same seed reproduces its elections.
 //!
 //! openraft reports flushed entries at most once per microsecond and sleeps for the remainder. tokio's timer resolution
 //! is a millisecond, so under load every batch would wait 1 to 2 ms needlessly (3.7 ms instead of 0.2 ms with 16
@@ -62,7 +63,7 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // A task inherits the seed sequence of its parent.
+        // A tokio task inherits the random source of its parent.
         let random = SEEDS.try_with(RandomSource::clone).unwrap_or_else(|_| RandomSource::from_entropy());
         TokioRuntime::spawn(SEEDS.scope(random, future))
     }

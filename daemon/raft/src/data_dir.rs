@@ -39,7 +39,7 @@ struct VersionFile {
 pub(crate) enum LockMode {
     /// With a file lock.
     Flock,
-    /// By the caller. The simulation's disk may not be a real one.
+    /// By the caller: for the deterministic cluster tests, whose disk may be simulated.
     Unlocked,
 }
 

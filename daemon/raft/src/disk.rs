@@ -1,4 +1,4 @@
-//! The disk abstraction, which lets tests inject faults, and lets the simulation tests lose unsynced writes.
+//! The disk abstraction, which lets tests inject faults, and lets simulated crashes lose unsynced writes.
 //!
 //! Everything that must survive a crash goes through it: log segments, snapshots and the file with the format version.
 //! `disk/real.rs` uses the operating system, and `disk/faulty.rs` is a wrapper that fails on demand.

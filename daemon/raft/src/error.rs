@@ -45,7 +45,7 @@ pub enum OpenError {
         /// The format that this release reads.
         supported: u64,
     },
-    /// The version file is missing or invalid.
+    /// `version.json`, which holds the data directory's format and the server id, is missing or invalid.
     #[error("{path} is damaged: {reason}; restore it from a backup of this server's data directory")]
     InvalidVersionFile {
         /// The file.
@@ -109,7 +109,7 @@ pub enum OpenError {
         /// What is wrong with it.
         reason: String,
     },
-    /// An entry cannot be applied.
+    /// A log entry cannot be applied, so the state machine has stopped.
     #[error("{0}")]
     Halted(Arc<str>),
     /// openraft did not start.
@@ -187,7 +187,7 @@ pub enum MembershipError {
         /// The expected id.
         expected: ServerId,
     },
-    /// The server is excluded from Raft.
+    /// The server takes no part in Raft, for example because its data was lost or copied.
     #[error("server {name} is excluded from Raft: {reason}")]
     Excluded {
         /// Its name.
@@ -355,7 +355,7 @@ pub enum SnapshotError {
     /// It is too large.
     #[error("the snapshot is larger than {0}")]
     TooLarge(ByteSize),
-    /// The tables in it cannot be read.
+    /// The state store's tables in it cannot be read.
     #[error("the tables of the snapshot cannot be read")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The caller's check of its content failed.

@@ -1,4 +1,4 @@
-//! The framing of a log segment: a header, then batches of records. All integers are little-endian.
+//! The framing of a Raft log segment: a header, then batches of records. All integers are little-endian.
 //!
 //! A batch is one write and one sync, so after a crash only the last batch can be incomplete. A bad final batch was
 //! never acknowledged and is truncated; a bad batch followed by a good one is corruption and stops the server.

@@ -3,6 +3,10 @@
 //!
 //! It survives a restart of the log, because everything it applied was already durable. An undecodable entry halts it
 //! permanently. An entry that fails for lack of disk space is retried when the log restarts.
+//!
+//! A restore replaces the state with an operator's snapshot, which is replicated in chunks as log entries. The state
+//! index is the index that the API shows: the Raft index plus an offset that a restore can raise. A command set is a
+//! numbered group of Raft commands that a server either supports or not.
 
 mod store;
 
@@ -133,7 +137,7 @@ pub(crate) struct Fsm {
     pub(crate) published: Arc<PublishedState>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) clock: Clock,
-    /// Whether blocking work runs inline.
+    /// Whether blocking work runs on the calling thread, as in deterministic tests.
     pub(crate) inline: bool,
     worker: Worker,
     /// The receiver of this channel learns when openraft has dropped all its handles.
@@ -145,7 +149,7 @@ pub(crate) struct Fsm {
 enum Worker {
     /// On the apply thread.
     Thread(mpsc::SyncSender<Work>),
-    /// Inline, in the simulation.
+    /// On the calling thread, in deterministic tests.
     Inline(Arc<Mutex<Applier>>),
 }
 

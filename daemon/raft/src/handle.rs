@@ -2,6 +2,10 @@
 //!
 //! Futures that reach deep into openraft are boxed, because otherwise every crate that awaits one would compile
 //! openraft's generic code again.
+//!
+//! The "core" is the running openraft instance and its log; there is none while the log is being reopened. A state
+//! index is the index that the API shows: the Raft index plus an offset that a snapshot restore can raise. With an
+//! inline blocking pool (deterministic tests), Raft runs on the caller's runtime instead of its own threads.
 
 mod restore;
 
@@ -298,7 +302,8 @@ impl Raft {
     pub fn is_leader(&self) -> bool {
         self.0.shared.is_leader()
     }
-    /// The time since the last contact with the leader: zero on the leader, and `NEVER` before the first contact.
+    /// The time since the last contact with the leader: zero on the leader, and the huge `NEVER` before the first
+    /// contact.
     pub fn last_contact(&self) -> Duration {
         self.0.shared.last_contact()
     }

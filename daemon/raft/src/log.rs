@@ -54,9 +54,10 @@ struct LogShared {
     /// Bytes of entries appended since the log was opened, plus those that no snapshot covered then.
     appended_bytes: AtomicU64,
     failure: watch::Sender<Option<Arc<str>>>,
-    /// A recovered membership that overrides those in the entries.
+    /// The membership from an operator's quorum recovery (`peers.json`), which overrides those in the entries.
     membership_override: OnceLock<MembershipOverride>,
-    /// The segments, if writes run inline (simulation). Otherwise the writer thread owns them.
+    /// The segments, if writes run on the calling thread (`inline`, for deterministic tests). Otherwise the writer
+    /// thread owns them.
     inline_segments: Mutex<Option<Segments>>,
     inline: bool,
     synced: LastSynced,

@@ -1,7 +1,8 @@
 //! Membership changes (bootstrap, add, promote, remove, leadership transfer) and peer health as the leader sees it.
 //!
 //! A server must identify itself before it is added. One that lost its disk or has a copied directory is rejected with
-//! an explanation, and is notified itself. Autopilot and the operator endpoints call this module.
+//! an explanation, and is notified itself, so that it takes no part in Raft ("is excluded"). Autopilot and the operator
+//! endpoints call this module. `Raft::core` returns the running openraft instance.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -218,7 +219,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether a member responds at its new address. Fails if another process responds with its id at the old one.
+    /// Whether a member responds at its new address. Fails if another process responds with its id at the old one,
+    /// which shows in a different `instance`: a random number per process.
     async fn responds_at_new_address(
         &self,
         id: ServerId,

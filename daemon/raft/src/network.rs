@@ -1,7 +1,8 @@
 //! Implements openraft's network traits over `nomadd_rpc`.
 //!
-//! Appends are pipelined. Calls can overtake each other, so the receiver reorders them (`rpc_handler/order.rs`). If a
-//! peer reports that this server is excluded, the reason is recorded for the operator.
+//! Appends are pipelined: each carries the id of its pipeline (`stream`) and its position there (`sequence`). Calls can
+//! overtake each other, so the receiver reorders them (`rpc_handler/order.rs`). If a peer reports that this server is
+//! excluded from Raft (it was removed, or its data was lost or copied), the reason is recorded for the operator.
 
 mod snapshot;
 

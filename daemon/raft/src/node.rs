@@ -1,4 +1,5 @@
-//! The Raft thread: starts and supervises openraft, and restarts it from disk after a log write fails.
+//! The Raft thread: starts and supervises openraft, and restarts it from disk after a log write fails. The "core" is
+//! the running openraft instance and its log.
 //!
 //! `node/start.rs` starts and stops openraft, `node/leadership.rs` publishes the leadership, and `node/compact.rs`
 //! writes and restores snapshots.
@@ -49,7 +50,7 @@ pub(crate) enum NodeRequest {
     Stop { done: oneshot::Sender<()> },
 }
 
-/// The state of the Raft thread.
+/// The state of the Raft thread. "Node" means this Raft participant, not a Nomad client.
 pub(crate) struct RaftNode {
     pub(crate) config: Config,
     pub(crate) data_dir: DataDir,
@@ -63,7 +64,7 @@ pub(crate) struct RaftNode {
     synced: LastSynced,
     /// Whether this server has appeared in the membership.
     is_member: bool,
-    /// Whether `peers.json` has just been applied.
+    /// Whether `peers.json`, the operator's file for recovery from quorum loss, has just been applied.
     peers_file_applied: bool,
     /// The entry that started an unfinished joint configuration, and when that was noticed.
     joint_config_since: Option<(Option<LogId>, Instant)>,

@@ -1,8 +1,9 @@
 //! `nomadd-image artifact`: downloads and installs one artifact.
 //!
-//! This process keeps the agent's privileges and parses no remote data. It creates a staging directory, has a sandboxed
-//! child download and unpack into it (`download`), and moves the result to the destination (`install`). The staging
-//! directory is always removed, so a failure leaves the destination unchanged.
+//! This process keeps the agent's privileges and parses no remote data. It creates a staging directory in the request's
+//! `root` (the allocation's directory), has a sandboxed child download and unpack into it (`download`), and moves the
+//! result to the destination (`install`). The staging directory is always removed, so a failure leaves the destination
+//! unchanged.
 
 pub mod download;
 mod extract;

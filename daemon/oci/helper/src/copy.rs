@@ -48,7 +48,7 @@ struct LayerCopier<'a> {
     /// The destination directory.
     root: &'a OwnedFd,
     space: SpaceMonitor,
-    /// The remaining size budget.
+    /// How many more bytes may be copied before the layer exceeds its size limit.
     bytes_left: u64,
     /// The destination paths of hard-linked files copied so far, by device and inode.
     hard_links: BTreeMap<(u64, u64), PathBuf>,

@@ -65,7 +65,8 @@ fn run(argument: &str) -> Result<Digest, Failure> {
                 ));
             }
         };
-    // Stored under its tag alone, the image would replace the registry's image for every job on this host.
+    // Store the image under its digest: under its tag alone, it would replace the registry's image for every job on
+    // this host.
     let name = if reference.digest().is_some() { reference.clone() } else { reference.pinned(manifest) };
     store.put_name(&name, manifest, None).map_err(Failure::from_host_error)?;
     store.sync(&new_layers).map_err(Failure::from_host_error)?;

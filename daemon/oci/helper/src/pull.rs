@@ -1,6 +1,6 @@
-//! Pulls one image: the manifest, the config, and the missing layers, several at a time. If another helper is pulling a
-//! layer, the pull waits for it. An interrupted download resumes at its offset until the request's idle timeout
-//! expires.
+//! Pulls one image: the manifest, the config, and the missing layers, several at a time. If another `nomadd-image`
+//! process is pulling a layer, the pull waits for it. An interrupted download resumes at its offset until the request's
+//! idle timeout expires.
 
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher as _, RandomState};
@@ -70,7 +70,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
         progress_state,
     };
     let pulled_image = runtime.block_on(pull.pull_image(&credentials, &access));
-    // A blocking thread may still wait for another helper's layer lock, which must not delay a failed pull.
+    // A blocking thread may still wait for another process's layer lock, which must not delay a failed pull.
     runtime.shutdown_background();
     let pulled_image = pulled_image?;
     // Set the flag before reporting success, because the agent then closes standard input.
@@ -180,7 +180,8 @@ impl Pull<'_> {
         let (registry, lease) = (&registry, &pull_lease);
         let downloads = missing.into_iter().map(|layer| async move {
             let result = self.pull_layer(registry, layer).await;
-            // Renew after a failure too, so that the next pull finds the finished layers.
+            // The lease protects this pull's layers from garbage collection. Renew it after a failure too, so that the
+            // next pull finds the finished layers.
             lease.renew();
             result
         });
@@ -292,7 +293,7 @@ impl Pull<'_> {
             |failure: Failure| Failure { reason: format!("its layer {digest}: {}", failure.reason), ..failure };
         let mut writer =
             LayerWriter::start(self.store, *digest, Some(*size), self.limits).map_err(with_layer_digest)?;
-        // Time spent waiting for another helper's lock does not count as idle.
+        // Time spent waiting for another process's lock does not count as idle.
         self.last_activity.set(Instant::now());
         let mut attempts = 0;
         while let Err(error) = self.stream_layer(registry, layer, &mut writer, &mut attempts).await {

@@ -46,7 +46,7 @@ impl RegistryFailure {
     ) -> Result<Duration, Failure> {
         let Self { failure, is_rejection, retry_after } = self;
         // An initial login failure is reported at once; a later one may be a brief outage of the token service. Before
-        // any data has arrived, giving up loses nothing and frees the slot for other images.
+        // any data has arrived, giving up loses nothing and lets a queued pull of another image start.
         let initial_attempts = if retry_after.is_some() { MAX_THROTTLED_ATTEMPTS } else { MAX_INITIAL_ATTEMPTS };
         let is_final = failure.recoverability == Recoverability::Unrecoverable
             || (!has_manifest && (is_rejection || attempts >= initial_attempts));

@@ -8,7 +8,8 @@ use crate::process::Failure;
 /// The number of bytes written between checks. Six pulls with three layers each cannot use up the reserve between
 /// checks.
 const CHECK_INTERVAL_BYTES: u64 = 8 << 20;
-/// The size charged for an empty entry. File systems typically have one inode per this many bytes.
+/// The size counted for each created file, directory or link, even an empty one. File systems typically have one inode
+/// per this many bytes.
 pub const BYTES_PER_ENTRY: u64 = 16 << 10;
 
 /// A monitor of a disk's free bytes and inodes.
@@ -19,7 +20,7 @@ pub struct SpaceMonitor {
 }
 
 impl SpaceMonitor {
-    /// Monitors the file system of `disk`, keeping `min_free_bytes` free.
+    /// Monitors the file system that holds `file_on_disk`, keeping `min_free_bytes` (the reserve) free.
     pub fn new(disk: File, min_free_bytes: u64) -> Self {
         Self { disk, min_free_bytes, unchecked_bytes: 0 }
     }

@@ -1,5 +1,7 @@
-//! Image garbage collection. Removes unused names by age, or least recently used first when the layers exceed the size
-//! limit, and then the blobs and layers that no name or container root file system refers to.
+//! Image garbage collection. Removes unused image names (references such as `redis:7`) by age, or least recently used
+//! first when the layers exceed the size limit, and then the blobs and layers that no name or container root file
+//! system refers to. Layers are first renamed into the store's `tmp` ("the trash") and deleted later. "Helpers" are the
+//! `nomadd-image` processes that pull images.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -50,8 +50,8 @@ impl PullLease {
     pub fn finish(self, reference: &Reference, remote_digest: Digest) -> Result<StoreLock, StoreError> {
         let _store_lock = self.store.lock_shared()?;
         self.store.put_name(reference, self.manifest, Some(remote_digest))?;
-        // The temporary name would keep the image after its tag moves. A name with a remote digest was requested
-        // explicitly and stays.
+        // The temporary digest-only name would keep the image after its tag moves. A name with a remote digest was
+        // requested explicitly and stays.
         if self.store.read_name(&self.name).is_some_and(|name| name.remote_digest.is_none()) {
             // Another pull may have removed it. Garbage collection removes any leftover.
             drop(fs::remove_file(self.store.name_path(&self.name)));
@@ -104,7 +104,7 @@ mod tests {
         assert!(is_stored(&pinned));
         let pin = lease.finish(&reference, Digest::compute(b"index")).unwrap();
         assert!(is_stored(&reference) && !is_stored(&pinned));
-        assert_eq!(run_gc(&store, 0), 0, "the image is pinned until it is synced");
+        assert_eq!(run_gc(&store, 0), 0, "the lock protects the image until it is synced");
         drop(pin);
         assert_eq!(run_gc(&store, 0), 1);
         for subdirectory in ["layers", "blobs", "locks"] {
@@ -122,7 +122,7 @@ mod tests {
         store.finish_layer(&first, 1, 1).unwrap();
         let name_file = File::options().write(true).open(store.name_path(&lease.name)).unwrap();
         name_file.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
-        // A collection during the pull updates the last use, because a killed helper cannot.
+        // A collection during the pull updates the last use, because a killed pull process cannot.
         assert_eq!(run_gc(&store, 200), 0);
         drop(lease);
         assert_eq!(run_gc(&store, 200), 0);

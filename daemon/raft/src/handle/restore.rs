@@ -1,4 +1,5 @@
 //! Restores a snapshot: directly on a single server, or through the log in a cluster. `restore.rs` applies the chunks.
+//! `Raft::core` returns the running openraft instance, or the reason why there is none.
 
 use std::io::Read;
 use std::sync::atomic::Ordering;
@@ -52,7 +53,7 @@ impl Raft {
             self.core()?;
             return Err(ProposeError::NotLeader { leader: None }.into());
         }
-        // A restore must not introduce a command set that some server cannot apply.
+        // A restore must not introduce a command set (a numbered group of Raft commands) that some server cannot apply.
         let (max, supported) = (self.0.limits.max_restore_bytes, self.state().command_set());
         let mut reader = TeeReader { inner: std::io::BufReader::new(reader), copy: Vec::new() };
         let decoded = self.0.runtime.pool.run(move || {
@@ -67,7 +68,7 @@ impl Raft {
         let (snapshot_bytes, state) = decoded.map_err(|error| SnapshotError::Start(error.to_string()))??;
         check(&state).map_err(SnapshotError::Rejected)?;
         if self.configuration().members.len() > 1 {
-            // Run in a task, so that the restore completes even if the caller disconnects.
+            // Run in a tokio task, so that the restore completes even if the caller disconnects.
             let (raft, (done, result)) = (self.clone(), oneshot::channel());
             self.0.runtime.tasks.spawn(TaskKind::Background, async move {
                 let _ignored = done.send(raft.restore_through_log(&snapshot_bytes, state).await);

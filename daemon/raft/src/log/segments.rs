@@ -141,7 +141,8 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> L
 
 impl Segments {
     /// Opens or creates the log in a directory. The last segment is copied into a new file, because after a crash or a
-    /// failed sync its cached pages may never have reached the disk. `salt` is any number that differs between runs.
+    /// failed sync its cached pages may never have reached the disk. `salt` seeds the checksums; it is any number that
+    /// differs between runs.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,

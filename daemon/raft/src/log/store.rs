@@ -1,4 +1,5 @@
-//! Implements openraft's log storage traits.
+//! Implements openraft's log storage traits. Reads use the log's in-memory `view`; writes are queued for its writer
+//! thread.
 
 use std::fmt::Debug;
 use std::io;

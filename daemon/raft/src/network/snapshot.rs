@@ -1,4 +1,4 @@
-//! Sends a snapshot in chunks over the bulk connection.
+//! Sends a snapshot in chunks over a separate connection, so that it does not delay other Raft messages.
 //!
 //! The receiver names the offset that it needs, so a broken connection costs one chunk. After the last chunk the sender
 //! polls until the receiver has verified and installed the snapshot.

@@ -44,7 +44,7 @@ pub fn main() -> ExitCode {
 
 fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
     let config = &request.config;
-    // git would inherit the limit, and needs more for large repositories.
+    // git would inherit the memory limit, and needs more for large repositories.
     if source.getter != Getter::Git {
         process::set_resource_limits().map_err(Failure::from_host_error)?;
     }
@@ -98,7 +98,8 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKin
     Ok(kind)
 }
 
-/// Moves the fetched content to [`RESULT`], applying the mode and the subdirectory.
+/// Moves the fetched content to [`RESULT`], applying the artifact's `mode` (file, dir or any) and the source's
+/// subdirectory.
 fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
     let disk_error = |error| disk_failure(&error);
     let mut path = PathBuf::from(if kind == DownloadKind::File { DOWNLOAD_FILE } else { EXTRACT_DIR });

@@ -17,9 +17,10 @@ pub struct StagingDir {
 }
 
 impl StagingDir {
-    /// Creates a staging directory and removes those left by killed helpers.
+    /// Creates a staging directory in `root`, the allocation directory, and removes those left by killed download
+    /// processes.
     pub fn new(root: &Path) -> io::Result<Self> {
-        // Locking the root ensures that no other helper is between creating its directory and locking it.
+        // Locking the root ensures that no other process is between creating its directory and locking it.
         let root_lock = File::open(root)?;
         root_lock.lock()?;
         for entry in fs::read_dir(root)? {

@@ -1,4 +1,5 @@
-//! HTTP artifacts with the real helper: files, archives, checksums, limits and cleanup after a failure.
+//! Downloads HTTP artifacts with the real helper program, `nomadd-image`: files, archives, checksums, limits and
+//! cleanup after a failure.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

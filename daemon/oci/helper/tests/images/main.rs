@@ -1,5 +1,6 @@
-//! Tests of the real helper with valid and malicious images, built by umoci and skopeo and served by Debian's registry,
-//! a fake registry or an archive. Needs root and the packages umoci, skopeo, docker-registry and busybox-static.
+//! Tests of the real `nomadd-image` program with valid and malicious images, built by umoci and skopeo and served by a
+//! local `docker-registry`, a fake registry or an archive. Needs root and the Debian packages umoci, skopeo,
+//! docker-registry and busybox-static.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "in tests a panic is the report")]
 

@@ -1,4 +1,5 @@
-//! Registry authentication, broken and hanging connections, redirects, multi-platform images and concurrent pulls.
+//! Registry authentication, broken and hanging connections, redirects, multi-platform images and concurrent pulls. Each
+//! pull runs in a helper process, `nomadd-image`.
 
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
@@ -190,7 +191,7 @@ async fn credentials_come_from_a_credential_helper() {
     let config = directory.path().join("config.json");
     let store = directory.path().join("images");
     let fixture = TestStore::with_helper(tempfile::tempdir().unwrap(), &store, helper);
-    // The plugin's credential helper is the fallback when the file has no entry.
+    // The credential helper from the Docker plugin's configuration is the fallback when the file has no entry.
     for (helper_in_file, helper) in [(None, Some("safe")), (Some("safe"), None), (Some("empty"), Some("safe"))] {
         let fake = FakeRegistry::new();
         let registry = fake.address.to_string();
@@ -326,7 +327,7 @@ async fn gc_removes_images_while_another_pull_is_rate_limited() {
     fake.set_response(&path, Response::Status(429, "{}"));
     let collecting = async {
         wait_until_requested(&fake, &path).await;
-        // The previous helper may still be syncing its layers.
+        // The previous pull's process may still be syncing its layers to disk.
         while fixture.run_gc().is_none_or(|removed_images| removed_images == 0) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -1,4 +1,5 @@
-//! Pulls images built with umoci and pushed with skopeo from Debian's registry, over HTTP and HTTPS.
+//! Pulls images built with umoci and pushed with skopeo from a local `docker-registry`, over HTTP and HTTPS. Each pull
+//! runs in a helper process, `nomadd-image`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use crate::build::{GZIP_MEDIA_TYPE, LayerBuilder, build_image, single_layer_imag
 use crate::fake::FakeRegistry;
 use crate::support::{PullOptions, TIMEOUT, TestStore, describe_tree, error_message, run, write_script};
 
-/// Debian's registry on a free loopback port.
+/// A `docker-registry` process on a free loopback port.
 pub struct LocalRegistry {
     child: Child,
     pub address: String,
@@ -186,7 +187,8 @@ async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
     for _ in 0..2 {
         let manifest = fixture.pull(&name).await.unwrap();
         let sync_marker = fixture.image(&manifest).directories[0].with_file_name("synced");
-        // The helper writes the sync marker after it has reported the image as ready.
+        // The marker file records that the layer is flushed to disk. The helper writes it after it has reported the
+        // image as ready.
         let marker_written = async {
             while !sync_marker.exists() {
                 tokio::time::sleep(Duration::from_millis(10)).await;

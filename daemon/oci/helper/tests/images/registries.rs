@@ -25,8 +25,8 @@ fn registry_response(image: &BuiltImage, request: &Request) -> Vec<u8> {
     image.layers.iter().chain([&image.config]).find(is_requested).unwrap_or(&image.manifest).clone()
 }
 
-/// Creates `NAME.cert` and `NAME.key`, signed by `ca` or self-signed. As in the registry's guide, a self-signed
-/// certificate is marked as a CA.
+/// Creates `NAME.cert` and `NAME.key`, signed by `ca` or self-signed. As in Docker's registry documentation, a
+/// self-signed certificate is marked as a CA.
 fn create_certificate(temp_dir: &Path, name: &str, address: &str, ca: Option<&str>) {
     let ca_args =
         ca.map(|ca| format!("-CA {ca}.cert -CAkey {ca}.key -addext basicConstraints=CA:FALSE")).unwrap_or_default();

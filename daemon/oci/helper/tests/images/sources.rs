@@ -1,4 +1,5 @@
-//! Artifacts from a git server and from an S3 store that verifies signatures, and the confinement of their download.
+//! Artifacts from a git server and from an S3 store that verifies signatures, and the sandbox of the helper program
+//! (`nomadd-image`) that downloads them.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,4 +1,5 @@
-//! A temporary store and puller for one test, and helpers to compare images.
+//! A temporary image store and puller for one test, and functions to compare images. The puller runs the image helper,
+//! `nomadd-image`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -104,7 +105,7 @@ impl TestStore {
         self.store.image(manifest, &Platform::host()).unwrap().expect("the image is in the store")
     }
 
-    /// Removes all unused images and returns the number of removed names, or `None` if the store is locked.
+    /// Removes all unused images and returns the number of removed image names, or `None` if the store is locked.
     pub fn run_gc(&self) -> Option<usize> {
         let policy = GcPolicy { delay: Some(Duration::ZERO), max_bytes: None };
         self.store.collect_garbage(&policy, SystemTime::now()).unwrap().map(|collected| collected.removed_images)
