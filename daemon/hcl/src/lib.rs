@@ -3,8 +3,8 @@
 //! The crate does no I/O. Nesting is bounded, and no input panics.
 //!
 //! [`hcl2`] parses HCL2 with hcl-rs, and [`hcl1`] is the fallback for the older syntax; both produce a [`tree`].
-//! `nomadd_jobspec` evaluates that tree for job files, and all other files use [`data`]. [`format()`] applies the
-//! canonical layout to either syntax.
+//! `nomadd_jobspec` evaluates that tree for job files; all other files are read as plain values by [`data`].
+//! [`format()`] reformats either syntax, like `nomad fmt`.
 
 pub mod data;
 pub mod diagnostic;

@@ -140,8 +140,8 @@ impl Number {
         if self.bits() <= MAX_BITS { Some(self) } else { None }
     }
 
-    /// The cost of arithmetic on this number, in bytes of the evaluation budget. Reducing a fraction takes quadratic
-    /// time.
+    /// The cost of arithmetic on this number, which counts as that many bytes against the limit on evaluating one job
+    /// file. Reducing a fraction takes quadratic time.
     pub fn cost(&self) -> u64 {
         self.bits().pow(2) / 64
     }

@@ -43,7 +43,7 @@ struct Scanner<'a> {
     open: Vec<(Delimiter, usize)>,
     /// Unclosed `%{ if }` and `%{ for }` directives: nesting depth, keyword and offset.
     directives: Vec<(usize, &'static str, usize)>,
-    /// The last non-whitespace byte of code, which distinguishes a block's brace from an object's.
+    /// The last non-whitespace byte outside strings, which distinguishes a block's brace from an object's.
     last_code_byte: u8,
     /// The opening and closing offsets of a block whose closing brace is indented like that of an outer block.
     misindented_block: Option<(usize, usize)>,
@@ -271,7 +271,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// Scans `${` or `%{`. A directive is tracked until its closing directive.
+    /// Scans `${` or `%{`. An `if` or `for` stays in `directives` until its `endif` or `endfor`.
     fn template_sequence(&mut self) -> ParseResult<()> {
         if self.peek(0) == b'%' {
             let rest = self.source.get(self.pos + 2..).unwrap_or_default();

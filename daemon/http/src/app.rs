@@ -51,11 +51,12 @@ pub struct AgentInfo {
 /// The operations that the agent binary provides to the API.
 #[async_trait]
 pub trait AgentHandle: Send + Sync {
-    /// The effective configuration without secrets, the member and the statistics of this agent.
+    /// The body of `/v1/agent/self`: this agent's effective configuration without secrets, its gossip member and its
+    /// statistics.
     fn agent_self(&self) -> AgentSelf;
     /// The servers that this agent knows.
     fn members(&self) -> Vec<AgentMember>;
-    /// All hosts of the region that this agent knows.
+    /// All hosts of the region (machines that run an agent, server or client) that this agent knows.
     async fn hosts(&self) -> Vec<nomadd_model::Host>;
     /// `HOST:PORT` of the client's servers, the one in use first.
     fn servers(&self) -> Vec<String>;
@@ -90,9 +91,9 @@ pub struct App {
     pub server: Option<Server>,
     /// The client, if this agent runs one.
     pub client: Option<Client>,
-    /// The clock, random source and task spawner.
+    /// The clock, random source and spawner of async tasks.
     pub runtime: Runtime,
-    /// The process's log, for `monitor`.
+    /// The process's log, which `/v1/agent/monitor` streams.
     pub log: Log,
     /// Static facts about the agent.
     pub info: Arc<AgentInfo>,
@@ -100,7 +101,7 @@ pub struct App {
     pub agent_handle: Arc<dyn AgentHandle>,
     /// Cached responses.
     pub cache: Arc<Cache>,
-    /// Resolves tokens.
+    /// Caches the compiled ACL rules of recent callers.
     pub authorizer: Arc<Authorizer>,
     /// Forwards requests to other agents. Without it, every request is served locally.
     pub forwarder: Option<Arc<dyn Forwarder>>,

@@ -24,7 +24,7 @@ use crate::route::{Access, AnyOf, Object};
 /// The caller's identity and permissions. The default permits nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Authorization {
-    /// What the token resolved to.
+    /// The policies and identity that the token resolved to.
     pub grant: Arc<Grant>,
     /// Its compiled rules.
     pub acl: Arc<Acl>,
@@ -108,8 +108,8 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
     Ok(Authorization { grant, acl, cache_key, secret_id: Redacted(secret.to_owned()) })
 }
 
-/// Enforces a rule and stores the authorization in the request. `name` is the first capture of the path. Returns a
-/// guard if the permission can be revoked while the request is open.
+/// Enforces a rule and stores the authorization in the request. `name` is the first variable segment of the route's
+/// path. Returns a guard if the permission can be revoked while the request is open.
 pub(crate) async fn enforce(
     app: &App,
     req: &mut ApiRequest,

@@ -1,4 +1,7 @@
 //! Blocking queries: respond when the data is newer than the caller's index, or when the wait times out.
+//!
+//! A waiting request may be parked: its handler is dropped to save memory, and is replayed from the start when the wait
+//! ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +37,7 @@ pub async fn query<T>(
     let read = || {
         let state = server.state();
         let (index, value) = read(&state)?;
-        // Restored data counts as new, whenever it was written.
+        // Data from a snapshot restore counts as changed at the restore, whenever it was written.
         Ok::<_, ApiError>((index.max(state.min_table_index()), value))
     };
     if min_index == 0 {
@@ -75,20 +78,20 @@ pub async fn scan_query<T: Send + 'static>(
         let next_scan = Instant::now() + MIN_SCAN_INTERVAL;
         let scan = {
             let (read, server) = (Arc::clone(&read), server.clone());
-            // The snapshot is taken when the job runs, so queued jobs do not pin an old state.
+            // The snapshot is taken when the scan runs, so that queued scans do not keep an old state in memory.
             move || {
                 let state = server.state();
                 read(&state).map(|(index, value)| (state, index, value))
             }
         };
         let (state, index, value) = app.cache.scan_pool.run(scan).await.map_err(ApiError::internal)??;
-        // Restored data counts as new, whenever it was written.
+        // Data from a snapshot restore counts as changed at the restore, whenever it was written.
         let index = index.max(state.min_table_index());
         if min_index == 0 || index > min_index || Instant::now() >= deadline {
             return Ok((Meta::new(server, req, index), state, value));
         }
         let scanned_index = max_index(&state, tables);
-        // Do not pin an old state while waiting.
+        // Do not keep an old state in memory while waiting.
         drop((state, value));
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
         let changed = async move {

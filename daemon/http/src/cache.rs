@@ -1,4 +1,4 @@
-//! The response cache. An entry is valid for one index, and is built once for all concurrent requests.
+//! The response cache. An entry is valid for one Raft index, and is built once for all concurrent requests.
 //!
 //! The cache is bounded in entries and in bytes. The index is part of the match, so a stale entry is never returned.
 
@@ -60,9 +60,9 @@ pub struct Cache {
     pub(crate) allocations: IndexedCache<allocations::Selection>,
     /// The pages of `/v1/jobs/statuses`.
     pub(crate) statuses: IndexedCache<jobs::Page>,
-    /// Throttles the watchers of lists.
+    /// Limits how often blocking queries on lists are woken.
     pub(crate) throttle: WatchThrottle,
-    /// Runs scans of the state, off the reactor and apart from the scheduler's pool.
+    /// The threads that scan the cluster state, separate from the async runtime's and the scheduler's.
     pub(crate) scan_pool: Pool,
 }
 

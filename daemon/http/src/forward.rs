@@ -1,4 +1,4 @@
-//! Forwards requests to the agent that serves them, as HTTP/1.1 over an RPC tunnel.
+//! Forwards requests to the agent that serves them, as HTTP/1.1 over a tunnel: a byte stream within an RPC connection.
 //!
 //! Bodies are streamed in both directions and upgraded connections (`alloc exec`) are proxied. End-to-end headers are
 //! unchanged, except for the hop count. `target` chooses the destination, and the agent binary opens the tunnels
@@ -38,8 +38,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the leader's response before probing it. The probe's timeout is twice as long.
 const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(300);
-/// The maximum number of idle connections per agent. Group commit completes hundreds of writes at once, and connections
-/// beyond this limit must be reopened for the next batch.
+/// The maximum number of idle connections per agent. One Raft commit can complete hundreds of writes at once, and
+/// connections beyond this limit must be reopened for the next batch.
 const MAX_IDLE_CONNECTIONS: usize = 512;
 
 /// An agent that a request can be forwarded to.

@@ -1,7 +1,7 @@
 //! A stream wrapper that closes gracefully on drop: written data is delivered, and the peer closes first.
 //!
-//! A TCP socket does this by itself. A tunnel is reset on drop, which would lose the last frames of a WebSocket.
-//! `listen` wraps tunnels in this type.
+//! A TCP socket does this by itself. A tunnel (a byte stream within an RPC connection) is reset on drop, which would
+//! lose the last frames of a WebSocket. `listen` wraps tunnels in this type.
 
 use std::io;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
 //! Streams a long list as JSON in chunks, so that a million entries take no more memory than their keys. A slow reader
-//! is disconnected after a timeout, because it pins an old state.
+//! is disconnected after a timeout, because it keeps an old snapshot of the cluster state in memory.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use crate::response;
 
 /// The approximate size of a chunk, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How long a reader may pin a state.
+/// How long a reader may keep its snapshot of the state in memory.
 const READ_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The JSON formatting of a list.
@@ -80,7 +80,8 @@ where
 {
     let writer = ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, write, stage: Stage::Start };
     let (reader_guard, reader_dropped) = oneshot::channel::<()>();
-    // The timeout runs in its own task. A stalled reader never polls the body, which would pin the state forever.
+    // The timeout runs in its own async task, because a stalled reader never polls the body and would hold the state
+    // forever.
     tasks.spawn(TaskKind::Request, async move {
         let _timed_out = tokio::time::timeout(READ_TIMEOUT, reader_dropped).await;
         drop(state);

@@ -1,4 +1,6 @@
 //! The HTTP listener: connection limits, timeouts, TLS, and the middleware around every request.
+//!
+//! "Client" means an HTTP client. `park` serves each connection, and frees its buffers while a blocking query waits.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -102,8 +104,8 @@ impl Listener {
     }
 }
 
-/// Returns the TLS configuration and a handle that signals when connections must close. It is called per connection, so
-/// reloaded certificates apply at once.
+/// Returns the TLS configuration and the trusted CAs; connections close when a CA is removed. It is called per
+/// connection, so reloaded certificates apply at once.
 pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<TrustStore>) + Send + Sync>;
 
 /// Serves the API until the runtime is shut down.
@@ -347,7 +349,8 @@ impl ConnectionLimiter {
             waiting: Arc::new(Semaphore::new(MAX_WAITING)),
         }
     }
-    /// Waits briefly for a slot. Connections that the client has just closed still count until their tasks notice.
+    /// Waits briefly for a slot. Connections that the client has just closed still count until their async tasks
+    /// notice.
     async fn wait_for_slot(&self, peer: IpAddr) -> Option<ConnectionSlot> {
         let _permit = self.waiting.try_acquire().ok()?;
         let deadline = Instant::now() + SLOT_WAIT;

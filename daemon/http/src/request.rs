@@ -54,7 +54,8 @@ pub struct ApiRequest {
     pub body: Mutex<Body>,
     /// The WebSocket upgrade, if the client requested one.
     pub upgrade: Option<WebSocketUpgrade>,
-    /// Lets a blocking query be parked; `None` if the request is not eligible.
+    /// Lets a blocking query be parked: dropped to save memory while it waits, then replayed from the start. `None` if
+    /// the request is not eligible.
     pub(crate) park_handle: Option<ParkHandle>,
     /// The caller's permissions. Empty until the route's rule has been enforced.
     pub authorization: Authorization,

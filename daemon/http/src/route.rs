@@ -49,11 +49,11 @@ pub enum ServedBy {
     ServerAgent,
     /// The node that the request is about.
     Node,
-    /// Any server, from its local knowledge.
+    /// Any server, from its own state, without asking the leader.
     AnyServer,
-    /// Reads by any server that has caught up, writes by the leader.
+    /// Reads by any server that has caught up with the leader's log, writes by the leader.
     State,
-    /// Like a read of `State`, for every method.
+    /// Like a read of `State`, for every method: the route changes nothing even on PUT or POST.
     Query,
     /// The leader, unless it is a read that accepts stale data.
     LeaderUnlessStale,

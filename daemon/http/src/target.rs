@@ -57,7 +57,7 @@ pub struct RequestInfo<'a> {
 pub enum Target<'a> {
     /// This agent, immediately.
     Local,
-    /// This agent, once it has applied all writes acknowledged so far.
+    /// This agent, once it has applied all writes acknowledged so far (Raft's read index).
     AfterReadIndex,
     /// The leader.
     Leader,

@@ -88,7 +88,7 @@ pub fn allocation_stub(state: &State, allocation: &Allocation, parts: Allocation
     }
 }
 
-/// An allocation with its job and the resource forms that old clients read.
+/// An allocation with its job and the legacy resource fields that old API clients read.
 pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, ApiError> {
     let mut value = serde_json::to_value(allocation).map_err(ApiError::internal)?;
     let job = state.job_for_allocation(allocation);

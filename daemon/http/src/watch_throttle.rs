@@ -1,5 +1,5 @@
-//! Throttles wake-ups of list watchers. Many watchers are woken in rounds, so that a list that changes constantly costs
-//! a bounded share of CPU. A few are woken at once.
+//! Throttles wake-ups of watchers, that is, blocking queries on lists. Many watchers are woken together in periodic
+//! rounds, so that a list that changes constantly costs bounded CPU time. A few are woken at once.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};

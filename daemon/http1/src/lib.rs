@@ -1,7 +1,7 @@
-//! An HTTP/1.1 client over any byte stream: TCP, TLS, a Unix socket or an RPC tunnel.
+//! An HTTP/1.1 client over any byte stream: TCP, TLS, a Unix socket or a stream within an RPC connection.
 //!
-//! The caller connects, sets the `Host` header and applies timeouts. This crate spawns no task, so it also runs in
-//! the simulation.
+//! The caller connects, sets the `Host` header and applies timeouts. This crate spawns no async task, so it also runs
+//! in the deterministic whole-cluster test, which uses virtual time.
 
 use std::fmt;
 use std::future::poll_fn;

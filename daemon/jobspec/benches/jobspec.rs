@@ -1,7 +1,8 @@
 //! Measures job files parsed per second on one core: `cargo bench -p nomadd-jobspec`.
 //!
-//! Uses the valid files of the corpus if it is next to the repository, and two built-in files otherwise. Prints one
-//! JSON object with name, unit, better, samples, value and goal.
+//! Uses the valid files of the job file collection in `shared/corpus/jobs` if that is next to the repository, and
+//! copies of a built-in file otherwise. Prints one JSON object with the samples, their median (`value`) and the target
+//! rate (`goal`); `better` says whether higher or lower is better.
 
 use std::path::Path;
 use std::time::Instant;

@@ -1,6 +1,7 @@
 //! Decodes blocks by the schema tables: evaluates arguments, converts their types and applies the API's field names.
 //!
-//! Decoding continues after an error, so that one run reports all of them.
+//! A decoded block is a [`Node`] of a tree (not a Nomad node). Each block is charged to the evaluation budget, a limit
+//! in bytes on the work for one file. Decoding continues after an error, so that one run reports all of them.
 
 mod convert;
 mod dynamic;

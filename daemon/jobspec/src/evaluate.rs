@@ -1,7 +1,7 @@
 //! Evaluates expressions of the syntax tree.
 //!
-//! An unknown name such as `attr.kernel.name` or `NOMAD_PORT_http` stays in the job as text, for the client to
-//! interpolate. Every value and call is charged to one budget, which bounds the work.
+//! An unknown name such as `attr.kernel.name` or `NOMAD_PORT_http` stays in the job as text, for the Nomad client to
+//! interpolate. Every value and call is charged, in bytes, to one budget, which bounds the work.
 
 mod access;
 mod loops;
@@ -112,12 +112,12 @@ pub(crate) struct Evaluator<'a> {
     pub unknown_names: Cell<UnknownNamePolicy>,
     pub variables: RefCell<Option<Value>>,
     pub locals: RefCell<Option<BTreeMap<String, Local<'a>>>>,
-    /// Problems inside of locals, reported once.
+    /// Errors inside of `locals` blocks, reported once.
     pub local_problems: RefCell<Vec<RawDiagnostic>>,
     depth: Cell<u32>,
 }
 
-/// The summary that marks a problem as already reported.
+/// The summary that marks a diagnostic as already reported.
 pub(crate) const ALREADY_REPORTED: &str = "";
 
 impl<'a> Evaluator<'a> {

@@ -142,13 +142,14 @@ impl Arguments<'_> {
         FunctionError::Argument(index, format!("{expected} is required, but have {}", self.value(index).type_name()))
     }
 
-    /// Charges work that the size of the result does not reflect.
+    /// Counts work that the size of the result does not reflect against the budget: the limit, in bytes, on evaluating
+    /// one job file.
     pub fn charge_budget(&self, bytes: u64) -> Result<(), FunctionError> {
         self.context.charge_budget(bytes).map_err(FunctionError::Call)
     }
 }
 
-/// The cost of an error that `can` or `try` suppresses, because its message was still built.
+/// The cost, in bytes of the budget, of an error that `can` or `try` suppresses, because its message was still built.
 const SUPPRESSED_ERROR_COST: u64 = 1 << 14;
 
 /// Evaluates a function call.

@@ -4,7 +4,8 @@
 //! access. Input is bounded in size, depth and work, and no input panics.
 //!
 //! `nomadd_hcl` or `json_body` builds the syntax tree, and `variables` resolves its variables. `decode` then walks it
-//! by the tables in `schema`, using `evaluate` and `functions`, and `rules` applies the shorthands and inheritance.
+//! by the tables in `schema`, using `evaluate` and `functions`, and builds a tree with one `Node` per block. `rules`
+//! applies the job specification's shorthands and the settings that tasks and groups inherit.
 
 mod decode;
 mod evaluate;

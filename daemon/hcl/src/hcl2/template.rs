@@ -96,7 +96,8 @@ impl Lowerer<'_> {
         }
     }
 
-    /// Converts an interpolation. A runtime variable keeps the text between its braces verbatim, for the client.
+    /// Converts an interpolation. A runtime variable such as `${attr.kernel.name}` keeps its source text, which the
+    /// Nomad client resolves later.
     fn interpolation(
         &self,
         value: &Interpolation,

@@ -7,7 +7,8 @@ use super::{Authorization, denied};
 use crate::error::ApiError;
 use crate::route::AnyOf;
 
-/// The maximum number of names of one indexed host volume that are checked against a token's rules.
+/// The maximum number of names that are checked against a token's rules for one indexed host volume: one whose source
+/// contains the allocation index, and so names another volume for each allocation.
 const MAX_INDEXED_VOLUMES: i64 = 50_000;
 
 /// Rejects a job that the caller may not submit. Its namespace must be filled in.

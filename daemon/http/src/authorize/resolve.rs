@@ -1,5 +1,5 @@
-//! Resolves a secret to its grant. Servers read their state; other agents subscribe, so that revocations are pushed to
-//! them.
+//! Resolves a token's secret to its grant, that is, its policies and identity. Servers read their state; other agents
+//! subscribe to the token at a server, so that revocations are pushed to them.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -36,7 +36,7 @@ impl PermissionGuard {
             return Ok(());
         }
         match self.rule {
-            // The handler keeps using the rules that it started with.
+            // These handlers check each item themselves, with the ACL rules that the request started with.
             Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
                 Err(ApiError::forbidden("Permission denied: the token's policies have changed; repeat the request"))
             }

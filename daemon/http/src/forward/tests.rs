@@ -1,4 +1,4 @@
-//! Tests forwarding from a client-only agent over in-memory streams: heads, bodies and upgrades.
+//! Tests forwarding from a client-only agent over in-memory streams: headers, bodies and upgrades.
 
 use std::convert::Infallible;
 

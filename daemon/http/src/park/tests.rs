@@ -1,4 +1,5 @@
-//! Tests that parking and replaying requests is invisible to the client.
+//! Tests that parking is invisible to the client. A parked blocking query has its handler dropped while it waits, and
+//! is replayed from the start afterwards.
 
 use std::sync::atomic::AtomicUsize;
 

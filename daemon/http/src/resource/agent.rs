@@ -67,7 +67,8 @@ fn health_json(check: Result<(), &str>) -> serde_json::Value {
     json!({ "ok": check.is_ok(), "message": check.err().unwrap_or("ok") })
 }
 
-/// `GET /v1/agent/hosts` (not in Nomad): all hosts as this agent knows them. It needs no leader.
+/// `GET /v1/agent/hosts` (not in Nomad): all machines that run an agent, server or client, as this agent knows them. It
+/// needs no leader.
 pub async fn hosts(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     response::json(&req, &app.agent_handle.hosts().await)
@@ -123,7 +124,8 @@ pub async fn force_leave(app: &App, req: ApiRequest) -> ApiResult {
     let (server, caller) = (app.server()?, app.caller(&req)?);
     match req.text("node") {
         "" => Err(ApiError::bad_request("missing node to force leave")),
-        // As in Nomad, an unknown name is not an error, since that server is already not a member.
+        // As in Nomad, an unknown name is not an error, since that server is already not a member. Without gossip
+        // (`cluster` is `None`) there are no members.
         name => {
             if server.cluster().is_some() {
                 server_members::force_leave(server, &caller, name, req.flag("prune")?).await?;

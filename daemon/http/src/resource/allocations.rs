@@ -43,7 +43,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         let (mut meta, state) = blocking::wait_for_change(app, &req, &[Table::Allocations]).await?;
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
         let key = blocking::cache_key("allocations", req.authorization.cache_key, &req.parameters);
-        // Scanning a million allocations is slow, so it runs off the reactor and once for all identical requests.
+        // Scanning a million allocations is slow, so it runs on a blocking thread and once for all identical requests.
         let scan = app.cache.scan_pool.run(move || {
             let selection = selector.select_cached(&cache.allocations, &key, index, &state);
             (state, selection)
@@ -121,7 +121,7 @@ impl Selector {
     /// Returns the sorted keys of the page, and the token of the next one.
     fn select(&self, state: &State) -> Result<(Vec<SortKey>, Option<String>), ApiError> {
         let by_id = !self.prefix.is_empty();
-        // Allocate once: growing would briefly need twice the memory, and untouched pages cost nothing.
+        // Allocate once: growing would briefly need twice the memory, and untouched memory pages cost nothing.
         let mut found: Vec<SortKey> = Vec::with_capacity(if by_id { 0 } else { state.allocation_count() });
         // Without a prefix the order is oldest first; with one it is by ID.
         found.extend(
@@ -236,7 +236,7 @@ mod tests {
         state
     }
 
-    /// The default parts of a list.
+    /// The optional stub parts that a list has by default.
     const PARTS: AllocationParts = AllocationParts { resources: false, task_states: true };
 
     fn selector() -> Selector {

@@ -161,6 +161,6 @@ pub async fn collect_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResu
     }
     let id = parse_allocation_id(app, &req, id)?;
     app.client()?.collect_allocation(id).await?;
-    // Clients expect a JSON object.
+    // API callers expect a JSON object.
     response::json(&req, &json!({}))
 }

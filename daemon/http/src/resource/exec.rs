@@ -1,6 +1,7 @@
 //! `alloc exec`: runs a command in a task over a WebSocket, with Nomad's JSON frames.
 //!
-//! Without a terminal, the session ends only after the client has closed stdin, as Nomad's clients expect.
+//! "Client" means the WebSocket client, except in the type `Client`, which is this agent's Nomad client. Without a
+//! terminal, the session ends only after the client has closed stdin, as Nomad's CLI and API clients expect.
 
 use std::time::Duration;
 

@@ -80,7 +80,7 @@ pub async fn read_at(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 }
 
 /// `GET /v1/client/allocation/ID/snapshot`: a tar stream of `alloc/data` and the tasks' `local`, for the replacement on
-/// another node. It redirects if another allocation still holds the files.
+/// another node. If the allocation never started, it redirects to the previous allocation, which still has the files.
 pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     app.check_region(req.text("region"))?;

@@ -22,15 +22,15 @@ const EXPOSED_VARIABLES: &[&str] = &["GOMAXPROCS", "HOME", "LANG", "LC_ALL", "PA
 const LOCAL_FILE_SYSTEMS: &[&str] =
     &["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "vfat", "xfs", "zfs"];
 
-/// `GET /v1/agent/tasks`: the process's long-lived tasks by kind, with the consequence of their exit, and its threads,
-/// which show where an agent hangs.
+/// `GET /v1/agent/tasks`: the process's long-lived async tasks (not Nomad tasks) by kind, with whether their exit stops
+/// the agent, and its threads, which show where an agent hangs.
 pub async fn tasks(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     app.check_region(req.text("region"))?;
     let running = app.runtime.tasks.running_counts();
     let body = json!({
         "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": task_rows(&running),
-        // Read on this thread, because the pool's threads may be the ones that hang.
+        // Read on this thread, because the blocking pool's threads may be the ones that hang.
         "Threads": threads(),
     });
     response::json(&req, &body)
@@ -105,7 +105,7 @@ fn os_description() -> String {
     format!("Linux {} ({name})", read_text("/proc/sys/kernel/osrelease").trim())
 }
 
-/// One row for each address of each interface.
+/// One entry for each address of each interface.
 fn network_rows() -> Vec<BTreeMap<&'static str, String>> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let row = |entry: nix::ifaddrs::InterfaceAddress| {
@@ -135,7 +135,7 @@ fn disks() -> BTreeMap<String, Value> {
     let mount_points = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
         let (mount_point, kind) = (fields.next()?, fields.next()?);
-        // Skip the small secrets file system of each task: there are many, and they are not informative.
+        // Skip the small secrets file system of each Nomad task: there are many, and they are not informative.
         (LOCAL_FILE_SYSTEMS.contains(&kind) && !mount_point.ends_with("/secrets")).then_some(mount_point)
     });
     let disk_usage = |mount_point: &str| {

@@ -1,4 +1,4 @@
-//! Streams a job's log lines from a node's journal, one JSON object per line.
+//! Streams a job's log lines from a node's systemd journal, one JSON object per line.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl Reader {
     }
 
     fn should_emit(&self, line: &JournalLine) -> bool {
-        // Report missing lines too, because some of them might have matched.
+        // Always report lines that rate limiting dropped (`missing`), because some of them might have matched.
         line.missing > 0 || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&line.text))
     }
 }

@@ -43,8 +43,9 @@ pub fn simulates_next_release(app: &App) -> bool {
     app.server().is_ok_and(|server| server.raft().command_set() >= CommandSet::NEXT)
 }
 
-/// `/v1/operator/rehearsal`: reads or writes a note, which is stored by a Raft command that only the simulated next
-/// release has. The route exists only in agents that simulate that release, for upgrade tests.
+/// `/v1/operator/rehearsal`: lets tests rehearse an upgrade. It reads or writes a note, an arbitrary string that is
+/// stored by a Raft command that only the simulated next release has. The route exists only in agents that simulate
+/// that release.
 pub async fn rehearsal(app: &App, mut req: ApiRequest) -> ApiResult {
     let caller = app.caller(&req)?;
     let server = app.server()?;

@@ -22,7 +22,8 @@ pub async fn root(_: &App, req: ApiRequest) -> ApiResult {
     Ok(response)
 }
 
-/// `/ui/PATH`: a file of the bundle. Every other path is a view of the single-page application.
+/// `/ui/PATH`: a file of the web UI that is built into the binary. Every other path is a view of the single-page
+/// application.
 pub async fn ui(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     req.require_get()?;
     if !app.info.ui_enabled {

@@ -34,7 +34,8 @@ pub async fn unknown(_: &App, _: ApiRequest) -> ApiResult {
     Err(ApiError::unknown_path())
 }
 
-/// The rehearsal route, for upgrade tests. It exists only in an agent that simulates the next release.
+/// `/v1/operator/rehearsal`, with which tests rehearse an upgrade by writing a Raft command of a later release. It
+/// exists only in an agent that is started to behave like that release.
 pub async fn rehearsal_or_not_found(app: &App, req: ApiRequest) -> ApiResult {
     if operator::simulates_next_release(app) {
         operator::rehearsal(app, req).await

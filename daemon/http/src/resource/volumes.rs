@@ -38,7 +38,7 @@ fn authorize_list(mut req: ApiRequest, capabilities: AnyOf) -> Result<ApiRequest
     Ok(req)
 }
 
-/// Requests that reach a CSI plugin also need the `plugin` rule.
+/// Requests that reach a CSI plugin also need read access in the ACL policy's `plugin` block.
 fn require_plugin(req: &ApiRequest) -> Result<(), ApiError> {
     decide(Access::Plugin(Level::Read), &Subject::default(), &req.authorization)
 }

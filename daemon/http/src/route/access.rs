@@ -16,7 +16,7 @@ pub enum Access {
     Management,
     /// A capability in the namespace that the query names.
     Namespace(AnyOf),
-    /// As `Namespace`; with `namespace=*` the handler lists what `ApiRequest::scope` includes.
+    /// As `Namespace`; with `namespace=*` the handler lists the namespaces in which the caller has the capability.
     List(AnyOf),
     /// As `List(read-job)`, and every workload identity.
     Services,

@@ -1,4 +1,13 @@
 //! The route table. The first route that matches a path serves it.
+//!
+//! Each route names the agent that serves it ([`ServedBy`]) and its access rules ([`Access`]). The less obvious ones:
+//!
+//! - `State`: reads go to any server that has caught up with the leader, writes to the leader.
+//! - `ReadOnlyQuery`: like a read of `State`, for every method.
+//! - `ServerAgent`: like `Agent`, but a client-only agent forwards to a server.
+//! - `PerItem`: the handler omits each item that the caller may not see.
+//! - `InBody`: the handler checks the capability in the namespace that the body or the object names.
+//! - `AllocationData`: `read-fs`, or the identity of an allocation of the same job.
 
 use nomadd_acl::Capability::*;
 use nomadd_acl::Level::{self, Read, Write};

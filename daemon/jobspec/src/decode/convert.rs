@@ -1,4 +1,5 @@
-//! Converts argument values to the API's types.
+//! Converts argument values to the API's types. Each value is charged to the evaluation budget, a limit in bytes on the
+//! work for one file.
 
 use nomadd_model::value::Duration;
 use serde_json::{Map, Value as Json};

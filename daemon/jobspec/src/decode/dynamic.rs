@@ -1,4 +1,5 @@
-//! Parses dynamic blocks and computes their iterations.
+//! Parses dynamic blocks and computes their iterations. These are charged to the evaluation budget, a limit in bytes on
+//! the work for one file.
 
 use std::sync::Arc;
 

@@ -50,7 +50,8 @@ impl Decoder<'_, '_> {
             match item {
                 Item::Attribute(attribute) => match self.evaluator.evaluate(&attribute.value, scope) {
                     Ok(Value::Null) => {}
-                    // Evaluating a reference is free, but its value is copied here, so it is charged.
+                    // Evaluating a reference is free, but its value is copied here, so it is charged to the budget: a
+                    // limit in bytes on the work for one file.
                     Ok(value) => match self.evaluator.charge_budget(attribute.span, value.size()) {
                         Ok(()) => visit(self, attribute, value),
                         Err(diagnostic) => self.report(diagnostic),
@@ -69,8 +70,8 @@ impl Decoder<'_, '_> {
         }
     }
 
-    /// Decodes a block without a schema. Nested blocks become lists, labels become levels, and an object literal counts
-    /// as a block.
+    /// Decodes a block without a schema. Nested blocks become lists, each label becomes a level of nested objects, and
+    /// an object literal counts as a block.
     pub(super) fn decode_schemaless(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
         let mut map = Map::new();
         for item in &body.items {

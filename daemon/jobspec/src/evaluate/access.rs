@@ -1,4 +1,5 @@
-//! Evaluates references and traversals: attributes, indexes and splats.
+//! Evaluates references and traversals: attributes, indexes and splats. `charge_budget` counts their cost, in bytes,
+//! against the limit on evaluating one job file.
 
 use std::sync::Arc;
 

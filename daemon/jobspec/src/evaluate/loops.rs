@@ -1,4 +1,5 @@
-//! Evaluates `for` expressions and templates.
+//! Evaluates `for` expressions and templates. `charge_budget` counts their cost, in bytes, against the limit on
+//! evaluating one job file.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,4 +1,5 @@
-//! Evaluates operators and conditionals.
+//! Evaluates operators and conditionals. `charge_budget` counts their cost, in bytes, against the limit on evaluating
+//! one job file.
 
 use super::{Evaluator, Scope};
 use crate::diagnostic::{ParseResult, RawDiagnostic};

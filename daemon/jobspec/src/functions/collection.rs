@@ -1,4 +1,5 @@
-//! Functions on lists, sets and maps.
+//! Functions on lists, sets and maps. `charge_budget` counts their cost, in bytes, against the limit on evaluating one
+//! job file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

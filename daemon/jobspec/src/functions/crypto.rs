@@ -1,4 +1,6 @@
 //! Hashes, UUIDs and `rsadecrypt`. Random values are derived from the caller's seed.
+//!
+//! `charge_budget` counts slow operations, in bytes, against the budget: the limit on evaluating one job file.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -65,7 +65,8 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
-/// A run of one letter selects a part of the time and its width. Quoted text and other characters are literal.
+/// A run of one letter (a "verb", such as `YYYY`) selects a part of the time and its width. Quoted text and other
+/// characters are literal.
 fn formatdate(a: &Arguments<'_>) -> FunctionResult {
     let (format, time) = (a.text(0)?, parse_time_argument(a, 1)?);
     let mut out = String::new();

@@ -1,4 +1,5 @@
-//! Functions that write and read other formats: base64, JSON, CSV, URLs.
+//! Functions that write and read other formats: base64, JSON, CSV, URLs. `charge_budget` counts their cost, in bytes,
+//! against the limit on evaluating one job file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,4 +1,6 @@
 //! Functions on files and paths. The caller provides file access; without it, as on the server, they all fail.
+//!
+//! `charge_budget` counts what they read, in bytes, against the limit on evaluating one job file.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

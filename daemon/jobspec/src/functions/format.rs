@@ -1,4 +1,5 @@
-//! `format` and `formatlist`: Go's verbs.
+//! `format` and `formatlist`, with the verbs of Go's `fmt`, such as `%5.2f`. The `charge_*` calls count their cost, in
+//! bytes, against the limit on evaluating one job file.
 
 use num_bigint::BigInt;
 use num_traits::Signed as _;

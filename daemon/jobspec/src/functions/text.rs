@@ -1,4 +1,6 @@
 //! Functions on strings. Lengths and offsets count grapheme clusters.
+//!
+//! `charge_budget` counts their cost, in bytes, against the limit on evaluating one job file.
 
 use regex::RegexBuilder;
 use unicode_segmentation::UnicodeSegmentation as _;

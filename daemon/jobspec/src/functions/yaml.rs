@@ -1,5 +1,5 @@
-//! `yamldecode` and `yamlencode`. Aliases are charged to the budget, so that a small document cannot expand to a huge
-//! value.
+//! `yamldecode` and `yamlencode`. Aliases are charged to the budget (the limit, in bytes, on evaluating one job file),
+//! so that a small document cannot expand to a huge value.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

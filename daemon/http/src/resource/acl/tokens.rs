@@ -25,7 +25,7 @@ pub async fn bootstrap(app: &App, req: ApiRequest) -> ApiResult {
     request.respond(result).await
 }
 
-/// `GET /v1/acl/tokens`: without secrets, the oldest first, or by accessor where there is a prefix.
+/// `GET /v1/acl/tokens`: without secrets; sorted oldest first, or by accessor ID if the request has a `prefix`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let (mut meta, state) = read(app, &req, TABLES).await?;
     let (paging, prefix, only_global) = (Paging::from_request(&req)?, req.text("prefix"), req.flag("global")?);

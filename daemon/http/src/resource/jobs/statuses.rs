@@ -1,7 +1,7 @@
 //! `/v1/jobs/statuses`: jobs with summaries of their allocations and latest deployment, for dashboards.
 //!
-//! Dashboards block on this route, and a busy cluster changes constantly. The response's index is therefore that of the
-//! page and not of the tables, so that changes to other jobs do not wake a watcher.
+//! Dashboards send blocking queries to this route, and a busy cluster changes constantly. The response's index is
+//! therefore that of the page and not of the state's tables, so that changes to other jobs do not end such a query.
 
 use std::sync::Arc;
 

@@ -142,7 +142,8 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
     plugin_response(app, &req, &snapshot_list)
 }
 
-/// Nomad's clients expect the headers of a read even where the state is not the source.
+/// Responds with data from a CSI plugin. Nomad's API clients expect the query metadata headers even where the cluster
+/// state is not the source.
 fn plugin_response(app: &App, req: &ApiRequest, body: &impl serde::Serialize) -> ApiResult {
     let server = app.server()?;
     response::for_read(req, &response::Meta::new(server, req, server.state().index()), body)
