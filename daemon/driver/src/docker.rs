@@ -1,8 +1,8 @@
 //! The `docker` driver, also registered as `oci` and `podman`. It needs no Docker daemon: `nomadd_oci` manages the
-//! images, and the executor runs the containers.
+//! images with the `nomadd-image` helper program, and each task's monitor process runs its container.
 //!
-//! `Docker::ensure_image` pulls a task's image and reports progress. `Docker::prepare` then creates the root file system and
-//! builds the process specification.
+//! `Docker::ensure_image` pulls a task's image and reports progress. `Docker::prepare` then creates the root file
+//! system and builds the process specification.
 
 mod binds;
 mod capability;
@@ -252,7 +252,7 @@ impl Docker {
     fn release_container(&self, id: &str) {
         let Ok(puller) = &self.puller else { return };
         if let Err(error) = remote::unmount_all(puller.store(), id) {
-            // The root file system is kept too, so that the next sweep retries.
+            // The root file system is kept too, so that the next `remove_orphans` retries.
             tracing::warn!(%error, id, "cannot unmount a container's volume");
         } else if let Err(error) = rootfs::release(puller.store(), id) {
             tracing::warn!(error = error_chain(&error), id, "cannot remove a container's root file system");

@@ -326,7 +326,7 @@ pub(crate) fn sort_outermost_first(mounts: &mut [Mount]) {
     mounts.sort_by_key(|mount| mount.target.components().count());
 }
 
-/// Converts a namespace mode to the supervisor's type.
+/// Converts a namespace mode to the type that `nomadd_supervisor` uses.
 pub(crate) fn to_supervisor_mode(mode: IsolationMode) -> NamespaceMode {
     match mode {
         IsolationMode::Private => NamespaceMode::Private,

@@ -1,8 +1,9 @@
 //! Task drivers: each turns a task's `config` block into something to run. There is one module per driver, and
 //! [`Registry`] dispatches to them.
 //!
-//! A driver validates the configuration and returns a process specification for the supervisor; `mock_driver` returns
-//! an in-process task instead. The client calls this crate, which knows nothing about allocation runners.
+//! A driver validates the configuration and returns a process specification for `nomadd_supervisor`, which starts and
+//! monitors processes; `mock_driver` returns an in-process task instead. The client calls this crate, which knows
+//! nothing about allocation runners.
 
 mod denied;
 pub mod docker;

@@ -108,7 +108,7 @@ pub enum Support {
 /// A prepared task, ready to start.
 #[derive(Debug)]
 pub enum LaunchSpec {
-    /// A process, for the supervisor.
+    /// A process, which the `Supervisor` starts and monitors.
     Process(Box<ProcessSpec>),
     /// A virtual machine, which is stopped through a guest shutdown.
     VirtualMachine(Box<ProcessSpec>),
@@ -317,7 +317,7 @@ impl Registry {
         drivers
     }
 
-    /// Wraps an adopted task's handle as its driver did at the start.
+    /// Wraps the handle of a task that was found running after an agent restart, as its driver did at the start.
     pub fn recover_task(&self, driver: &str, id: &TaskHandleId, handle: Handle, task_directory: &Path) -> Handle {
         match driver {
             qemu::NAME => qemu::wrap(handle, task_directory),

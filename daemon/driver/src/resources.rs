@@ -1,4 +1,5 @@
-//! Converts the resource keys of a task's `config` to the supervisor's limits, and resolves paths to block devices.
+//! Converts the resource keys of a task's `config` to the limit types of `nomadd_supervisor`, and resolves paths to
+//! block devices.
 
 use nomadd_supervisor::{DiskLimit, DiskLimitKind, Limits, Rlimit, disk_for_path};
 use nomadd_taskconfig::resources::{DiskOperation, ResourceOptions, Ulimit};
@@ -33,7 +34,7 @@ pub(crate) fn apply(
     Ok(rlimits(ulimit))
 }
 
-/// Converts `ulimit` entries to the supervisor's type.
+/// Converts `ulimit` entries to rlimits.
 pub(crate) fn rlimits(ulimit: Vec<Ulimit>) -> Vec<Rlimit> {
     ulimit.into_iter().map(|Ulimit { resource, soft, hard }| Rlimit { resource, soft, hard }).collect()
 }

@@ -35,7 +35,7 @@ pub struct TaskContext {
     pub limits: Limits,
     /// The log file settings.
     pub log: LogSpec,
-    /// The directory of the executor's files for this run.
+    /// The directory in which the task's monitor process keeps its files for this run.
     pub state_directory: PathBuf,
     /// The task's `kill_signal`, by number.
     pub kill_signal: i32,

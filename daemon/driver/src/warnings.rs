@@ -1,5 +1,5 @@
 //! Warnings for task events about values that this node caps or ignores. They depend on the task's resources, its
-//! network or the agent's configuration, so registration cannot report them.
+//! network or the agent's configuration, so job registration cannot report them.
 
 use nomadd_supervisor::container::Propagation;
 use nomadd_taskconfig::docker::{keys, options};

@@ -1,4 +1,4 @@
-//! The mock driver under a paused clock, and real processes through the registry.
+//! Tests of the mock driver under Tokio's paused clock, and of the driver registry's dispatch.
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 

@@ -42,7 +42,8 @@ const MAP_FIELDS: &[&str] = &[
 /// Names that `any` and `all` bind, innermost last.
 type Bindings<'a> = [(&'a str, Cow<'a, Value>)];
 
-/// Evaluates an expression. `steps` is the remaining step budget for this object.
+/// Evaluates an expression. `remaining_steps` limits the work for this object: each subexpression and each item of
+/// `any` or `all` takes one step.
 pub(super) fn evaluate_expression(
     parsed: &Expression,
     object: &Value,

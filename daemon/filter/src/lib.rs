@@ -24,7 +24,8 @@ pub struct Filter {
 const MAX_EXPRESSION_BYTES: usize = 4096;
 /// The deepest nesting of `not`, parentheses, `any` and `all`.
 const MAX_DEPTH: usize = 32;
-/// The step budget per object. Nested `any` and `all` multiply the steps, and the caller waits for all of them.
+/// The maximum number of evaluation steps (subexpressions and items visited) per object. Nested `any` and `all`
+/// multiply the steps, and the caller waits for all of them.
 const MAX_STEPS: usize = 10_000;
 
 /// A filter that cannot be parsed or evaluated.
@@ -41,7 +42,7 @@ pub enum FilterError {
     /// The text is too long.
     #[error("failed to read filter expression: it has {0} bytes; at most {MAX_EXPRESSION_BYTES} are allowed")]
     TooLong(usize),
-    /// The evaluation exceeded its step budget.
+    /// The evaluation took more than `MAX_STEPS` steps.
     #[error("the filter takes more than {MAX_STEPS} steps for one object: nest fewer \"any\" and \"all\"")]
     TooManySteps,
     /// The object has no such field.

@@ -7,7 +7,7 @@ use super::{Expression, FilterError, MAX_DEPTH, Operator};
 /// The largest compiled regular expression, in bytes.
 const MAX_REGEX_BYTES: usize = 1 << 18;
 /// The maximum number of regular expressions. A short one such as `\w{9}` compiles to a large program, which stays in
-/// memory while a query blocks.
+/// memory for the duration of a blocking query.
 const MAX_PATTERNS: usize = 8;
 
 pub(super) fn parse_expression(text: &str) -> Result<Expression, FilterError> {

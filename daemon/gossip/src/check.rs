@@ -1,4 +1,5 @@
-//! Feeds arbitrary bytes to a member without sockets or a clock, for fuzz targets and tools.
+//! Feeds arbitrary bytes to `Core`, the state machine of one gossip member, without sockets or a clock. For fuzz
+//! targets and tools.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

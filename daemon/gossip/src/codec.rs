@@ -1,4 +1,5 @@
-//! The compact binary encoding of foca's headers and members, validated on input.
+//! The compact binary encoding of the packet headers and members of foca (the SWIM library), validated on input. An
+//! identity's generation increases whenever the member restarts or refutes its death.
 //!
 //! The version is the packet's first byte (`seal.rs`); changing this encoding requires a new version.
 

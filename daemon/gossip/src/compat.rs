@@ -1,5 +1,5 @@
-//! Checks that the gossip formats of every release still decode: packet headers and members, encrypted and plain
-//! packets, member lists, requests, responses and the keyring file.
+//! Checks that the gossip formats of every release still decode: the packet headers and members of foca (the SWIM
+//! library), encrypted and plain packets, member lists, requests, responses and the keyring file.
 
 use std::fmt::Debug;
 

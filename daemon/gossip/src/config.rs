@@ -23,12 +23,12 @@ pub struct Config {
     pub tags: BTreeMap<SharedStr, SharedStr>,
     /// The encryption keys. `None` disables encryption.
     pub keyring: Option<Keyring>,
-    /// The directory that stores the generation and known peers. With `None` the member does not rejoin after a
-    /// restart, and its generation comes from the wall clock.
+    /// The directory that stores the known peers and the generation, a number that increases with every restart of this
+    /// member. With `None` the member does not rejoin after a restart, and its generation comes from the wall clock.
     pub directory: Option<PathBuf>,
     /// The timing settings.
     pub timing: Timing,
-    /// The clock, seeds and task registry.
+    /// The clock, the random number source and the registry of async tasks.
     pub runtime: Runtime,
 }
 
@@ -78,7 +78,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// For the host pool, which every agent joins. It may have thousands of members, so the load on each must stay low.
+    /// For the host pool, the gossip pool that all agents of a region join. It may have thousands of members, so the
+    /// load on each must stay low.
     pub fn for_host_pool() -> Self {
         Self {
             probe_interval: Duration::from_millis(1500),

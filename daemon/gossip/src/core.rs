@@ -1,9 +1,10 @@
-//! The state machine of one member. Packets, responses and time go in; packets, exchanges and warnings come out. It
-//! does no I/O.
+//! The state machine of one member of a gossip pool. Packets, responses and time go in; packets, TCP exchanges and
+//! warnings come out. It does no I/O.
 //!
-//! foca detects failures by address. This module adds the member list by name (`core/table.rs`), packet validation,
-//! list exchange over TCP (`core/exchange.rs`, `core/merge.rs`), and joining and leaving (`core/lifecycle.rs`).
-//! `handle.rs` runs it on sockets and `simulation.rs` on a simulated network.
+//! foca, the SWIM library, detects failures by address. This module adds the member list by name (`core/table.rs`),
+//! packet validation, list exchange over TCP (`core/exchange.rs`, `core/merge.rs`), and joining and leaving
+//! (`core/lifecycle.rs`). `handle.rs` runs it on sockets and `simulation.rs` on a simulated network. A member's
+//! generation is a number that increases whenever it restarts or refutes its death.
 
 pub mod broadcast;
 mod echo;
@@ -96,7 +97,7 @@ enum LeaveState {
     Left,
 }
 
-/// One member.
+/// The state machine of one member.
 pub struct Core {
     foca: Foca<Identity, Codec, SmallRng, Inbox>,
     foca_config: foca::Config,
@@ -124,7 +125,7 @@ pub struct Core {
     conflict: Option<String>,
     /// When a name conflict was last reported, for rate limiting.
     conflict_reported_at: Option<Duration>,
-    /// The addresses that an echo request went to, and whether each has replied.
+    /// The addresses to which an echo request (a UDP reachability test) went, and whether each has replied.
     echoes: BTreeMap<SocketAddr, bool>,
 }
 

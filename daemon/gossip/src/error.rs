@@ -89,7 +89,7 @@ pub enum StartError {
     /// Tags are too large.
     #[error(transparent)]
     Tags(#[from] TagsError),
-    /// The generation cannot be persisted.
+    /// The member's generation, a number that increases with every restart, cannot be persisted.
     #[error("the gossip directory {} cannot be used", .directory.display())]
     Directory {
         /// The gossip directory.

@@ -1,7 +1,8 @@
-//! The public handle of a pool: start, join, leave, list members and change keys.
+//! The public handle of a gossip pool: start, join, leave, list members and change keys.
 //!
-//! The state lives in the core, which one task owns (`handle/event_loop.rs`). Dropping the handle stops nothing;
-//! `leave`, `stop` or the runtime's shutdown do.
+//! The state lives in the core, an I/O-free state machine that one async task owns (`handle/event_loop.rs`). Dropping
+//! the handle stops nothing; `leave`, `stop` or the runtime's shutdown do. A member's generation is a number that
+//! increases with every restart.
 
 mod counters;
 mod dial;
@@ -56,7 +57,7 @@ struct MemberView {
     local: usize,
 }
 
-/// What the tasks of a pool share.
+/// What the async tasks of a gossip pool share.
 struct PoolState {
     name: SharedStr,
     advertise: SocketAddr,
@@ -73,7 +74,8 @@ struct PoolState {
     decode_lock: tokio::sync::Mutex<()>,
     /// Held while the peers file is written, so that clearing it on leave is the last write.
     persist_lock: tokio::sync::Mutex<()>,
-    /// The encoded list of servers that is returned to a locate request. Empty in the servers' pool.
+    /// The encoded list of servers that is returned to an agent that asks where they are (a locate request). Empty in
+    /// the servers' pool.
     locate_response: ArcSwap<Vec<u8>>,
     counters: Counters,
     /// When a key mismatch was last logged.
@@ -94,7 +96,8 @@ impl PoolState {
     }
 
     /// Logs a key mismatch at most once per [`KEY_WARNING_INTERVAL`], because peers retry every few seconds. The host
-    /// pool logs nothing: servers distribute its keys, so a mismatch there resolves itself.
+    /// pool (the gossip pool of all agents) logs nothing: servers distribute its keys, so a mismatch there resolves
+    /// itself.
     fn warn_key_mismatch(&self, message: std::fmt::Arguments<'_>) {
         let is_host_pool = !self.locate_response.load().is_empty();
         let mut last = self.last_key_warning.lock().unwrap_or_else(PoisonError::into_inner);

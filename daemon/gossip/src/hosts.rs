@@ -1,4 +1,4 @@
-//! The host pool, which contains every agent of a region, server or client.
+//! The host pool: the gossip pool that contains every agent of a region, server or client.
 //!
 //! It lists the hosts and tells clients where the servers are. Every node has the pool's key, so members' claims are
 //! not trusted: a member counts as a server only with a record that a server has signed. The pool starts once the
@@ -31,7 +31,7 @@ use crate::{Config, Gossip, GossipKey, Keyring, KeyringError, Member, Sockets, S
 
 /// The node attribute that holds a node's address in the host pool.
 pub const ADDRESS_ATTRIBUTE: &str = "unique.nomadd.gossip_address";
-/// The tag, in the servers' pool, that holds a server's address in the host pool.
+/// The tag, in the servers' own gossip pool, that holds a server's address in the host pool.
 pub const ADDRESS_TAG: &str = "hosts_addr";
 
 const NAME_TAG: &str = "n";
@@ -67,7 +67,7 @@ pub struct LocalHost {
 }
 
 impl LocalHost {
-    /// This agent as a row of the host list.
+    /// This agent as an entry of the host list.
     pub fn to_host(&self, address: String) -> Host {
         Host {
             id: self.node_id.clone().or_else(|| self.server_id.clone()).unwrap_or_default(),
@@ -202,7 +202,7 @@ impl HostGossipPool {
         };
         {
             let mut state = self.lock();
-            // A server of a new cluster briefly has no root key.
+            // A server of a new cluster briefly has no root key, from which the keys that verify server records derive.
             if credentials.verify_keys.is_empty() {
                 credentials.verify_keys.clone_from(&state.credentials.verify_keys);
             }
@@ -320,8 +320,8 @@ impl HostGossipPool {
         claims.into_iter().flatten().filter_map(verify).collect()
     }
 
-    /// Updates the response to locate requests. It includes the server that sent the credentials, so that a member
-    /// without working UDP can return that server too.
+    /// Updates the response to locate requests, in which an agent asks for the servers' addresses. It includes the
+    /// server that sent the credentials, so that a member without working UDP can return that server too.
     fn refresh_locate_response(&self) {
         let mut servers = self.servers();
         let state = self.lock();

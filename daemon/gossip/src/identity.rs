@@ -1,6 +1,6 @@
-//! A member's identity for foca: name, address and generation.
+//! A gossip member's identity for foca, the SWIM library: name, address and generation.
 //!
-//! The generation distinguishes successive runs at one address; the highest is current. The core resolves name
+//! The generation distinguishes successive runs at one address; the highest is current. `core.rs` resolves name
 //! conflicts, because they depend on which member is alive, which foca does not expose here.
 
 use std::net::SocketAddr;
@@ -18,7 +18,8 @@ pub struct Identity {
     pub name: SharedStr,
     /// Its gossip address.
     pub address: SocketAddr,
-    /// Increases with every restart or refuted death. At least the start time, in Unix milliseconds.
+    /// Increases whenever the member restarts or refutes a report of its death. At least the start time, in Unix
+    /// milliseconds.
     pub generation: u64,
 }
 

@@ -28,7 +28,8 @@ impl GossipKey {
     pub fn to_base64(&self) -> String {
         STANDARD.encode(&self.0)
     }
-    /// The host pool's counterpart of this key of the servers' pool. It does not reveal this key.
+    /// Derives the key of the host pool (the gossip pool of all agents) from this key of the servers' pool. It does not
+    /// reveal this key.
     pub(crate) fn for_host_pool(&self) -> Self {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"nomadd host pool 1");
         Self(tag.as_ref().to_vec())

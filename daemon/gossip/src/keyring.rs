@@ -1,7 +1,7 @@
 //! An agent's gossip keys. The first (primary) key encrypts, and all keys decrypt.
 //!
 //! The file has Serf's format: a JSON list of base64 keys, mode 0600. It is written atomically before a change takes
-//! effect. `handle/keys.rs` has the pool-wide commands.
+//! effect. `handle/keys.rs` has the commands that change the keys of all members.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ impl Keyring {
         }
     }
 
-    /// A keyring for the host pool, whose keys the servers distribute.
+    /// A keyring for the host pool (the gossip pool of all agents), whose keys the servers distribute.
     pub(crate) fn managed(keys: Vec<GossipKey>) -> Result<Self, KeyringError> {
         let keyring = Self(Arc::new(Inner {
             file: None,

@@ -1,4 +1,4 @@
-//! The public view of a pool: members, their status, counters and reports.
+//! The public view of a gossip pool: members, their status, counters and reports.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -55,7 +55,7 @@ pub struct Member {
     pub tags: BTreeMap<SharedStr, SharedStr>,
     /// Its status.
     pub status: Status,
-    /// Increases with every restart or refuted death.
+    /// Increases whenever the member restarts or refutes a report of its death.
     pub generation: u64,
     /// An operator ran `force-leave` on it within the last minute or so, but it still responds.
     pub force_leave_pending: bool,

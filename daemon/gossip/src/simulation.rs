@@ -1,7 +1,7 @@
-//! A deterministic simulation of many members, with packet loss, delays, partitions, crashes and virtual time.
+//! A deterministic simulation of many gossip members, with packet loss, delays, partitions, crashes and virtual time.
 //!
-//! TCP is simulated too: a lost segment costs one second, like the kernel's first retransmission, and a dead host never
-//! responds.
+//! Each host runs a `Core`, the I/O-free state machine of one member. TCP is simulated too: a lost segment costs one
+//! second, like the kernel's first retransmission, and a dead host never responds.
 
 mod failure;
 mod hostile;

@@ -1,4 +1,4 @@
-//! The TCP listener and the UDP socket of a pool, which share one port.
+//! The TCP listener and the UDP socket of a gossip pool, which share one port.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 

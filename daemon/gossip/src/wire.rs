@@ -1,4 +1,5 @@
-//! The TCP messages between members, and the announcements carried in foca's packets, as MessagePack with field names.
+//! The TCP messages between gossip members, and the announcements carried in the packets of foca (the SWIM library), as
+//! MessagePack with field names.
 //!
 //! Unknown fields are ignored and absent ones default to zero, so that consecutive releases interoperate. An unknown
 //! request is rejected.
@@ -15,7 +16,7 @@ use crate::key::GossipKey;
 /// The size limit of one member's encoded tags. They must fit into a packet with foca's header.
 pub const MAX_TAGS_SIZE: usize = 600;
 
-/// The version of a member's tags: its generation and a counter.
+/// The version of a member's tags: its generation, which increases with every restart, and a counter.
 pub type Version = (u64, u64);
 
 /// A member's state in an exchanged list.
@@ -69,7 +70,7 @@ pub struct Entry {
     pub incarnation: u16,
     #[serde(rename = "s")]
     pub state: State,
-    /// Unix nanoseconds.
+    /// When the member entered this state, in Unix nanoseconds.
     #[serde(rename = "t", default)]
     pub since: i64,
     #[serde(rename = "v", default)]
@@ -113,7 +114,7 @@ pub enum Request {
         sender: Identity,
         entries: Vec<Entry>,
     },
-    /// A digest of each bucket. The response has the buckets that differ.
+    /// A digest of the member list: one hash for each bucket of names. The response has the buckets that differ.
     Digest {
         #[serde(rename = "from")]
         sender: Identity,

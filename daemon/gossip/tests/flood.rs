@@ -1,4 +1,4 @@
-//! Floods of packets and connections from a hostile peer must neither leak memory nor stop a member.
+//! Floods of packets and connections from a hostile peer must neither leak memory nor stop a gossip member.
 //!
 //! This is a separate binary because it measures the whole process.
 

@@ -17,10 +17,12 @@ use crate::tree::Item;
 use lexer::{Kind, Syntax, Token};
 
 const INDENT: usize = 2;
-/// Cells are not padded beyond this column, or one huge key would multiply the size of a file.
+/// Aligned assignments and comments are not padded beyond this column, or one huge key would multiply the size of a
+/// file.
 const MAX_ALIGNMENT: usize = 512;
 
-/// Formats a job file or a data file. `name` is the file's name in errors.
+/// Formats a job file or a data file (one with only literal values, such as agent configuration). `name` is the file's
+/// name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     let text = nomadd_text::normalize(text);
     let to_diagnostic = |diagnostic| Box::new(Diagnostic::from_problem(&File::new(name, &text), diagnostic));

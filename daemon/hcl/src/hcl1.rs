@@ -23,9 +23,10 @@ const MAX_DEPTH: usize = 64;
 /// The kind of file, which decides a few points of the grammar.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Grammar {
-    /// Line ends count as whitespace, and commas in lists are optional.
+    /// A job file. Line ends count as whitespace, and commas in lists are optional.
     Job,
-    /// `null`, `key: value` and keys that begin with a digit are allowed; a key and its `=` or `{` share a line.
+    /// Any other file, such as agent configuration. `null`, `key: value` and keys that begin with a digit are allowed;
+    /// a key and its `=` or `{` share a line.
     Data,
 }
 

@@ -1,4 +1,5 @@
-//! DNS over UDP and TCP.
+//! Tests of the agent's DNS server over UDP and TCP. It serves the `consul.` and `nomad.` zones and forwards other
+//! names.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

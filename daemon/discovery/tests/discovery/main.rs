@@ -1,4 +1,4 @@
-//! The cache, DNS and the Consul API over a source that the tests control, through real sockets on loopback.
+//! Tests of the service discovery cache, DNS and the Consul API, with fake Nomad servers and real sockets on loopback.
 
 #![cfg(test)]
 

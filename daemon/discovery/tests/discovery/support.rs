@@ -1,4 +1,5 @@
-//! A source whose values the tests set, and an agent's listeners over it.
+//! Fake Nomad servers whose service data the tests set, and an agent's DNS and Consul API listeners that serve that
+//! data.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -15,7 +15,7 @@ use nomadd_taskconfig::docker::mounts::Filesystem;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
-/// Mounts the `number`th file system of the container `id`, and returns the mount point.
+/// Mounts the `number`th file system of a container, and returns the mount point.
 pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) -> io::Result<PathBuf> {
     let Filesystem { kind, device, options } = filesystem;
     let path = mounts_directory(store, id).join(number.to_string());

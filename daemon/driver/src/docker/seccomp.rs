@@ -1,7 +1,7 @@
 //! Loads custom seccomp profiles in Docker's JSON format (`security_opt = ["seccomp=FILE"]`).
 //!
-//! This module resolves system call names and the rules' capability and kernel conditions. The executor's library
-//! compiles the result to BPF.
+//! This module resolves system call names and the rules' capability and kernel conditions. `Filter::compile` compiles
+//! the result to BPF.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -390,7 +390,7 @@ impl SpecInputs<'_> {
         checked.collect()
     }
 
-    /// Returns the task's AppArmor profile, or else the packaged one if the host has loaded it.
+    /// Returns the task's AppArmor profile, or else the one that nomadd's packages install, if the host has loaded it.
     fn apparmor(&self) -> Result<Option<String>, PrepareError> {
         match options::apparmor(self.config) {
             Some(name) if name == "unconfined" => Ok(None),
@@ -419,8 +419,8 @@ impl SpecInputs<'_> {
             devices.push(Device { host: TUN_DEVICE.into(), target: TUN_DEVICE.into() });
         }
         for device in &mut devices {
-            // Resolve links now, so that the launcher opens the device that was checked. Tasks can change links in the
-            // host's /dev/shm.
+            // Resolve links now, so that the program that creates the container opens the device that was checked.
+            // Tasks can change links in the host's /dev/shm.
             device.host = std::fs::canonicalize(&device.host).map_err(|_| {
                 let reason = format!("names {:?}, which this host does not have", device.host);
                 self.config.error("devices", &reason)

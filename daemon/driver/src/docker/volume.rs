@@ -15,7 +15,7 @@ use std::os::fd::AsRawFd as _;
 use super::settings::{DOCKER_DAEMON_CONFIG, read_docker_file};
 
 /// Returns a named volume's directory, creating it if necessary. A new one is filled from the given path, if any, in
-/// the container's `root`.
+/// the container's root file system, by running the `nomadd-image` helper program.
 pub fn open_named(
     store: &Store,
     name: &str,
@@ -122,7 +122,7 @@ mod tests {
         let barrier = std::sync::Barrier::new(6);
         let open = || {
             barrier.wait();
-            // `/bin/true` stands in for the helper: it copies nothing but takes long enough for a race.
+            // `/bin/true` stands in for the `nomadd-image` helper: it copies nothing but takes long enough for a race.
             open_named(&store, "db", Path::new("/"), Some(Path::new("/etc")), Path::new("/bin/true")).unwrap()
         };
         std::thread::scope(|scope| {

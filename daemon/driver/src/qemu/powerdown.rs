@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{GUEST_AGENT_SOCKET, MONITOR_SOCKET};
 
-/// The longest wait for the guest agent, and then for the monitor.
+/// The longest wait for the guest agent, and then for the QEMU monitor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct VmProcess {
@@ -72,8 +72,8 @@ impl Process for VmProcess {
     }
 
     async fn stop(&self, signal: i32, kill_timeout: Duration) -> Result<(), SignalError> {
-        // The executor enforces the deadline. Once the guest is shutting down, it gets the harmless SIGCONT as its
-        // signal.
+        // The wrapped handle kills the emulator at the deadline. Once the guest is shutting down, the emulator gets the
+        // harmless SIGCONT as its stop signal.
         let started = Instant::now();
         let signal = if self.request_shutdown(kill_timeout).await { libc::SIGCONT } else { signal };
         self.inner.stop(signal, kill_timeout.saturating_sub(started.elapsed())).await

@@ -1,7 +1,8 @@
-//! The announcements that travel as foca's custom broadcasts: tags, leaving and force-leave.
+//! The announcements that travel as custom broadcasts of foca, the SWIM library: tags, leaving and force-leave.
 //!
-//! foca asks this module whether an announcement is new. New ones are queued, and the core drains the queue after each
-//! step.
+//! foca asks this module whether an announcement is new. New ones are queued, and the member's state machine drains the
+//! queue after each call into foca. Versions start with the member's generation, which increases whenever it restarts
+//! or refutes its death.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,6 +1,7 @@
-//! Tests whether datagrams pass in both directions between this member and another, before it joins.
+//! Tests whether datagrams pass in both directions between this gossip member and another, before it joins.
 //!
-//! The reply goes to the advertised address, as all of foca's packets do. A host behind NAT or a firewall never receives it.
+//! The reply goes to the advertised address, as all gossip packets do. A host behind NAT or a firewall never receives
+//! it.
 
 use std::net::SocketAddr;
 

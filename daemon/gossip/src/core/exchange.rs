@@ -1,6 +1,9 @@
-//! The TCP exchanges between members: joining, comparing member lists, and confirming suspicions.
+//! The TCP exchanges between gossip members: joining, comparing member lists, and confirming the suspicions of foca,
+//! the SWIM library.
 //!
-//! Pure: it builds and handles the messages, and `handle/dial.rs` and `handle/listen.rs` carry them.
+//! Lists are compared by digest: names are hashed into buckets, and only the entries of buckets that differ are sent. A
+//! member's generation increases whenever it restarts or refutes its death. This module does no I/O: `handle/dial.rs`
+//! and `handle/listen.rs` carry its messages.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

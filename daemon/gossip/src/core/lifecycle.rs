@@ -1,4 +1,8 @@
-//! Membership changes: foca's notifications, broadcasts, tags, leaving, and refuting a false failure report.
+//! Membership changes: the notifications of foca (the SWIM library), broadcasts, tags, leaving, and refuting a false
+//! failure report.
+//!
+//! A member's generation increases whenever it restarts or refutes its death. The version of its tags is the pair
+//! (generation, counter).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Merges another member's list into this one's.
+//! Merges another gossip member's list into this one's, and into that of foca, the SWIM library.
 //!
-//! A higher generation supersedes a lower one. Within a generation, a member that left or failed does not return, but a
-//! "failed" entry counts only as a suspicion, which the member may refute. A present (alive or leaving) member never
-//! loses its name to a newer one.
+//! A member's generation increases whenever it restarts or refutes its death, and a higher one supersedes a lower one.
+//! Within a generation, a member that left or failed does not return, but a "failed" entry counts only as a suspicion,
+//! which the member may refute. A present (alive or leaving) member never loses its name to a newer one.
 
 use nomadd_model::Time;
 

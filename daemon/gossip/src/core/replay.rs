@@ -1,7 +1,8 @@
 //! Replay protection: a sliding window of sequence numbers per address.
 //!
-//! A packet carries its sender's generation and a sequence number. Packets addressed to an earlier generation of this
-//! agent are dropped before this check, so a packet recorded before a restart is useless after it.
+//! A packet carries a sequence number and its sender's generation, which increases with every restart. Packets
+//! addressed to an earlier generation of this agent are dropped before this check, so a packet recorded before a
+//! restart is useless after it.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,7 +1,8 @@
-//! The member list by name, and its digests.
+//! The gossip member list by name, and its digests.
 //!
-//! foca tracks addresses and liveness; this table tracks names, tags, leaves and prunes. It is ordered by name, so that
-//! its output is deterministic.
+//! foca, the SWIM library, tracks addresses and liveness; this table tracks names, tags, leaves and prunes. It is
+//! ordered by name, so that its output is deterministic. A member's generation increases whenever it restarts or
+//! refutes its death.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One heap for foca's timers and the core's own.
+//! One heap for the timers of a gossip member's state machine and those of foca, the SWIM library.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -11,7 +11,7 @@ use crate::identity::Identity;
 pub enum TimerKind {
     /// A foca timer.
     Foca(foca::Timer<Identity>),
-    /// Compare lists with another member.
+    /// Compare member lists with another member.
     Sync,
     /// Dial a failed member.
     Reconnect,

@@ -1,4 +1,6 @@
-//! Counters for the sockets. The core counts the packets that it drops itself.
+//! Packet counters for the gossip sockets, mostly of drops by reason. `encrypted` and `unencrypted` count packets that
+//! do not match this agent's encryption setting. The core (the member's state machine) counts the packets that it drops
+//! itself.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! The client side of TCP exchanges with other members.
+//! The client side of TCP exchanges with other gossip members. Responses go to the core, this member's state machine.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;

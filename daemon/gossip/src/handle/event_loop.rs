@@ -1,6 +1,9 @@
-//! The event loop that owns the core. It feeds in datagrams, commands and timers, and performs the resulting actions.
+//! The event loop that owns the core, a gossip member's I/O-free state machine. It feeds in datagrams, commands and
+//! timers, and performs the resulting actions.
 //!
-//! Other tasks reach the core by sending it a closure (`PoolState::with_core`).
+//! Other async tasks reach the core by sending it a closure (`PoolState::with_core`), and read the member list from a
+//! copy that the loop publishes. The loop also persists the peers' addresses and the generation, a number that must
+//! increase with every restart.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +20,7 @@ use crate::core::{Action, Core, ExchangeOutcome, MAX_PACKET_BYTES, Now};
 use crate::member::Status;
 use crate::seal::{DATAGRAM_AAD, open, seal};
 
-/// The maximum number of concurrent background exchanges.
+/// The maximum number of concurrent TCP exchanges with other members in the background.
 const MAX_EXCHANGES: usize = 16;
 /// How many datagrams are read before the loop yields to other work.
 const MAX_DATAGRAM_BATCH: usize = 64;

@@ -1,4 +1,5 @@
-//! Joins members by host name or IP address, and rejoins the previous pool after a restart.
+//! Joins gossip members by host name or IP address, and rejoins the previous gossip pool after a restart. `with_core`
+//! runs a closure on this member's state machine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Pool-wide keyring commands, sent to each member over TCP.
+//! Keyring commands for a whole gossip pool, sent to each member over TCP.
 //!
 //! The operator rotates a key in three steps: install, use, and remove the old key. Each step reports the members that
-//! did not respond. No member starts using a key until all present members have it.
+//! did not respond. No member starts using a key until all present (alive or leaving) members have it.
 
 use std::sync::Arc;
 
@@ -93,7 +93,8 @@ fn missing_key_reason(key: &GossipKey, result: Result<Response, JoinError>) -> O
     }
 }
 
-/// Handles a keyring request from another member.
+/// Handles a keyring request from another member. The host pool, which all agents join, rejects it: the servers manage
+/// that pool's keys.
 pub async fn handle_request(shared: &Arc<PoolState>, sender: &Identity, operation: KeyOperation) -> Response {
     let Some(keyring) = shared.keyring.clone() else {
         return Response::Keyring { keys: Vec::new(), error: Some(KeyringError::NoKeyring.to_string()) };

@@ -1,4 +1,5 @@
-//! The server side of TCP exchanges, with limits on connections, time, requests and bytes.
+//! The server side of TCP exchanges between gossip members, with limits on connections, time, requests and bytes. It
+//! also responds to locate requests, in which an agent asks for the servers' addresses.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Persists the generation and the addresses of peers to rejoin.
+//! Persists the addresses of gossip peers to rejoin, and this member's generation: a number that increases with every
+//! restart, so that others can tell its runs apart.
 //!
 //! Both are optional: an unreadable peers file means no rejoin, and a lost generation falls back to the wall clock. All
 //! functions block.

@@ -1,4 +1,4 @@
-//! The locate request, which asks any member for the servers' addresses.
+//! The locate request, which asks any member of the agents' gossip pool for the servers' addresses.
 //!
 //! A new client has no key yet, so the request is one byte and the response is not encrypted. It holds only the
 //! servers' addresses.
@@ -45,8 +45,8 @@ impl LocateResponse {
         self.servers.is_empty()
     }
 
-    /// The RPC addresses of the region's servers whose records verify. A client that has never registered has no keys, and trusts
-    /// the member that its operator named.
+    /// The RPC addresses of the region's servers whose records have a valid signature. A client that has never
+    /// registered has no keys, and trusts the member that its operator named.
     pub fn trusted_addresses(self, region: &str, verify_keys: &[Bytes]) -> Vec<String> {
         let is_trusted =
             |record: &ServerRecord| record.region == region && (verify_keys.is_empty() || record.verify(verify_keys));

@@ -1,5 +1,5 @@
-//! Messages about the host pool that nodes and servers exchange. They travel over RPC, where the sender is
-//! authenticated. A witness is a node that probes a suspect host on a server's behalf.
+//! Messages that nodes and servers exchange about the host pool, the gossip pool of all agents. They travel over RPC,
+//! where the sender is authenticated. A witness is a node that probes a suspect host on a server's behalf.
 
 use std::net::SocketAddr;
 
@@ -31,14 +31,14 @@ impl std::fmt::Debug for Credentials {
 pub struct PoolCredentials {
     /// The pool's keys, the primary one first. Without any the pool is not encrypted.
     pub(super) keys: Vec<WireKey>,
-    /// The public keys with which server records verify.
+    /// The public keys that verify server records, the servers' signed statements of their addresses.
     pub verify_keys: Vec<Bytes>,
     /// The server that issued these credentials.
     pub server: Option<ServerRecord>,
 }
 
 impl PoolCredentials {
-    /// Credentials with one key for each key of the servers' pool, from which that key cannot be recovered.
+    /// Credentials with one key for each key of the servers' own gossip pool, from which that key cannot be recovered.
     pub fn derive(server_keys: &[GossipKey], verify_keys: Vec<Bytes>, server: Option<ServerRecord>) -> Self {
         Self { keys: server_keys.iter().map(|key| WireKey::from(&key.for_host_pool())).collect(), verify_keys, server }
     }

@@ -1,4 +1,4 @@
-//! A server's signed statement of its addresses.
+//! A server's signed statement of its addresses, published in the host pool (the gossip pool of all agents).
 
 use std::net::SocketAddr;
 

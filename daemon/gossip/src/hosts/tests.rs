@@ -1,4 +1,5 @@
-//! The host pool over loopback sockets.
+//! Tests of the host pool, the gossip pool of all agents, over loopback sockets. A server proves its role with a record
+//! signed by the cluster's root key. To locate is to ask a member for the servers' addresses.
 
 use nomadd_model::Bytes;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};

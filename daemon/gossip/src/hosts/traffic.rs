@@ -1,6 +1,6 @@
-//! Measures the gossip of an idle member of a large host pool, in simulated time.
+//! Measures the traffic of an idle member of a large host pool (the gossip pool of all agents), in simulated time.
 //!
-//! One member runs the real state machine with the full member list. The others respond to its probes and list
+//! One member runs the real state machine, `Core`, with the full member list. The others respond to its probes and list
 //! exchanges. Every member is probed as often as it probes, so the traffic that others start equals the traffic that
 //! this one starts.
 
@@ -20,9 +20,10 @@ use crate::wire::{Entry, Request, Response, State, encode};
 
 /// The IPv4 and UDP headers.
 const UDP_HEADERS: usize = 28;
-/// The IPv4 and TCP headers of the twelve segments of an exchange, its two greetings, and the framing of its two messages.
+/// The IPv4 and TCP headers of the twelve segments of an exchange, its two handshake frames, and the framing of its two
+/// messages.
 const TCP_EXCHANGE_OVERHEAD: usize = 12 * 52 + 2 * (20 + ENCRYPTION_OVERHEAD) + 2 * (5 + ENCRYPTION_OVERHEAD);
-/// The time for the member's own announcements to end.
+/// The time until the member has finished broadcasting its own tags.
 const WARM_UP: Duration = Duration::from_secs(120);
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(600);
 

@@ -1,4 +1,4 @@
-//! Failure detection: all members detect every failure in time, with no false positives.
+//! Gossip failure detection on a simulated network: all members detect every failure in time, with no false positives.
 
 use std::time::Duration;
 

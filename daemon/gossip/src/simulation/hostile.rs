@@ -1,4 +1,7 @@
-//! Random, corrupted, truncated and replayed packets and lists must only be counted and dropped.
+//! Random, corrupted, truncated and replayed gossip packets and member lists must only be counted and dropped.
+//!
+//! The members run on a simulated network. `core` is a member's state machine, foca is the SWIM library, and a member's
+//! generation increases with every restart.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! Joining, tags, leaving, force-leave, rejoining and name conflicts.
+//! Gossip on a simulated network: joining, tags, leaving, force-leave, rejoining and name conflicts.
+//!
+//! `core` is a member's state machine. A member's generation is a number, taken from its clock, that increases with
+//! every restart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

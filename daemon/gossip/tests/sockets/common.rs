@@ -1,4 +1,4 @@
-//! Support for the socket tests: configurations, pools and polling.
+//! Support for the socket tests: configurations, gossip pools and polling.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Encrypted pools over real sockets: key rotation without packet loss, key mismatches, and foreign traffic.
+//! Encrypted gossip pools over real sockets: key rotation without packet loss, key mismatches, and traffic that is not
+//! valid gossip.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! Tests of the public API over real loopback sockets: pools and keys.
+//! Tests of the public API over real loopback sockets: gossip pools and their encryption keys.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start a member has failed")]
 

@@ -1,4 +1,5 @@
-//! Pools over loopback sockets: joining, tags, leaving, failure, rejoining and name conflicts.
+//! Gossip pools over loopback sockets: joining, tags, leaving, failure, rejoining and name conflicts. A member's
+//! generation is a number that increases with every restart.
 
 use std::collections::BTreeMap;
 

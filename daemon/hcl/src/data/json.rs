@@ -1,4 +1,4 @@
-//! Parses data files in JSON.
+//! Parses data files (literal values only, such as agent configuration) in JSON.
 //!
 //! `serde_json` validates the text. It does not report the positions of values, so a second pass builds the tree.
 

@@ -1,4 +1,5 @@
-//! Converts the syntax tree to the entries of a data file.
+//! Converts (lowers) the HCL syntax tree of a data file, which has only literal values, to a tree of values with
+//! positions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Tests of data files and their errors.
+//! Tests of the parser for data files (HCL or JSON with only literal values, such as agent configuration), and of its
+//! errors.
 
 use super::*;
 

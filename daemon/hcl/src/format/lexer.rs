@@ -22,7 +22,7 @@ pub(super) enum Kind {
     /// The literal part of a string or heredoc, outside template sequences.
     Text,
     TextEnd,
-    /// `${` or `%{`, with a `~` if it has one.
+    /// The start of a template sequence: `${` or `%{`, with a `~` if it has one.
     SequenceStart,
     SequenceEnd,
     LineComment,

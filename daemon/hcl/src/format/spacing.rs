@@ -1,4 +1,4 @@
-//! Decides which adjacent tokens are separated by a space.
+//! Decides which adjacent tokens the HCL formatter separates by a space. A sequence is a template's `${…}` or `%{…}`.
 
 use super::lexer::{Kind, Syntax, Token};
 

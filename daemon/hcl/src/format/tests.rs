@@ -1,4 +1,4 @@
-//! Tests of the layout of each construct.
+//! Tests of the HCL formatter's layout of each construct.
 
 use super::format;
 

@@ -1,4 +1,5 @@
-//! Strings and heredocs of HCL1.
+//! Strings and heredocs of HCL1. `Grammar::Job` applies to job files, and `Grammar::Data` to others, such as agent
+//! configuration.
 
 use super::{Grammar, Parser};
 use crate::diagnostic::ParseResult;
