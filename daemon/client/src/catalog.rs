@@ -1,4 +1,5 @@
-//! The source of the node's catalog cache: one `NodeWatch` subscription per key on the connection to servers.
+//! The source of the node's catalog cache, which holds services and variables: one `NodeWatch` RPC subscription per key
+//! on the connection to servers.
 
 use std::sync::Arc;
 

@@ -34,8 +34,8 @@ pub struct Client(pub(crate) Arc<ClientInner>);
 pub struct ClientInner {
     /// The dependencies that all parts share.
     pub context: Arc<Context>,
-    /// Counts the node's registrations. It is 0 before the first, and while the servers accept another agent as this
-    /// node.
+    /// Counts the node's registrations. It is 0 before the first, and while another agent is registered under this
+    /// node's ID.
     pub registrations: watch::Sender<u64>,
     /// When a server last responded, in Unix nanoseconds.
     pub last_contact: AtomicI64,
@@ -169,7 +169,7 @@ impl Client {
         }
     }
 
-    /// The "not running" error for each addressed task, in Nomad's format.
+    /// The "not running" error for each task that the request targets, in Nomad's format.
     fn not_running_error(&self, id: AllocationId, task: Option<&str>) -> Result<RequestError, RequestError> {
         let shared = self.0.shared_alloc(id)?;
         let view = shared.lock();

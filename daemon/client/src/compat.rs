@@ -1,5 +1,6 @@
-//! Compatibility test: this release reads the state directory of every earlier one (assignment, progress, metadata,
-//! identity). `tests/golden/*.json` has the expected values.
+//! Compatibility test: this release reads the state directory of every earlier one: each allocation as the servers
+//! assigned it, its runtime state (the file named "progress"), and the node's metadata and identity.
+//! `tests/golden/*.json` has the expected values.
 
 use nomadd_model::CheckState;
 use nomadd_rpc::AssignedAllocation;

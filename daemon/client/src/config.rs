@@ -29,9 +29,9 @@ pub struct ClientConfig {
     pub region: String,
     /// The datacenter.
     pub datacenter: String,
-    /// The class, or "".
+    /// The node class, or "".
     pub node_class: String,
-    /// The pool.
+    /// The node pool.
     pub node_pool: String,
     /// The static node metadata.
     pub meta: BTreeMap<String, String>,
@@ -66,7 +66,7 @@ pub struct ClientConfig {
     pub host_volumes_dir: PathBuf,
     /// The directory of the plugins for dynamic host volumes.
     pub host_volume_plugin_dir: PathBuf,
-    /// The agent's DNS and catalog listeners, as far as tasks use them or need their ports.
+    /// The agent's listeners for DNS and for Consul's catalog API, as far as tasks use them or need their ports.
     pub discovery: Discovery,
     /// How templates are rendered.
     pub template: TemplateSettings,
@@ -74,7 +74,8 @@ pub struct ClientConfig {
     pub artifact: ArtifactConfig,
     /// The enabled Vault clusters.
     pub vault: Vec<VaultConfig>,
-    /// The site's Consul agent. With it, services of provider consul are registered there, and the catalog is read from there.
+    /// An external Consul agent. With it, services of provider consul are registered there, and the service catalog is
+    /// read from there.
     pub consul: Option<ConsulConfig>,
     /// Named networks, by name.
     pub host_networks: BTreeMap<String, HostNetwork>,
@@ -92,11 +93,11 @@ pub struct ClientConfig {
     pub node_max_allocs: i64,
     /// The parent of the tasks' cgroups.
     pub cgroup_parent: String,
-    /// The process supervisor to use.
+    /// Which supervisor starts and monitors task processes.
     pub supervisor: nomadd_supervisor::SupervisorKind,
-    /// Whether task output is copied to the journal.
+    /// Whether task output is copied to the systemd journal.
     pub journal: nomadd_supervisor::JournalMode,
-    /// The executor's binary; `None` looks next to the agent's.
+    /// The binary of the executor, the monitor process of each task; `None` looks next to the agent's.
     pub executor: Option<PathBuf>,
     /// The default rlimits of tasks: those that the agent started with, if it raised its own.
     pub task_rlimits: Vec<nomadd_supervisor::Rlimit>,

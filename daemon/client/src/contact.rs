@@ -22,7 +22,7 @@ pub struct ServerContact {
 }
 
 impl ServerContact {
-    /// Continues from the time that an earlier agent persisted, or from now.
+    /// Continues from the time that was persisted before the agent restarted, or from now.
     pub fn resume(persisted: Option<Duration>) -> Self {
         let agent_started_at = since_boot();
         let contact = Self { agent_started_at, first_response: OnceLock::new(), last_response: AtomicU64::new(0) };

@@ -34,9 +34,9 @@ pub struct Context {
     pub config: ClientConfig,
     /// The node's ID and secret.
     pub identity: Identity,
-    /// The clock, random source and task registry.
+    /// The clock, random source and registry of async tasks.
     pub runtime: Runtime,
-    /// Threads for file I/O. They are separate from the runtime's pool, so that a start does not wait for the
+    /// Threads for file I/O. They are separate from the runtime's pool, so that a task start does not wait for the
     /// scheduler.
     pub pool: Pool,
     /// Threads that prepare task starts, which may block on an unresponsive file system that a job names.
@@ -73,11 +73,11 @@ pub struct Context {
     pub storage: Arc<Storage>,
     /// The node's cache of services and variables.
     pub catalog: Cache,
-    /// The node, as hooks and storage change it.
+    /// The shared handle to the node, through which allocation hooks and the volume code change it.
     pub node: NodeHandle,
     /// The enabled Vault clusters.
     pub vaults: Vec<Vault>,
-    /// The site's Consul agent, if it has one.
+    /// The external Consul agent, if one is configured.
     pub consul: Option<Consul>,
     /// Wakes the loop that registers services with Consul.
     pub services_changed: Notify,
@@ -97,7 +97,7 @@ pub struct ContextParts {
     pub config: ClientConfig,
     /// The node's ID and secret.
     pub identity: Identity,
-    /// The clock, random source and task registry.
+    /// The clock, random source and registry of async tasks.
     pub runtime: Runtime,
     /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
@@ -117,7 +117,7 @@ pub struct ContextParts {
     pub storage: Arc<Storage>,
     /// The enabled Vault clusters.
     pub vaults: Vec<Vault>,
-    /// The site's Consul agent, if it has one.
+    /// The external Consul agent, if one is configured.
     pub consul: Option<Consul>,
 }
 

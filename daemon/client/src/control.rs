@@ -72,7 +72,8 @@ async fn control_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>, 
                         });
                     }
                 };
-                // A displaced agent closes its stream, which would otherwise make the node look alive.
+                // If another agent registers under this node's ID, this one closes its stream, which would otherwise
+                // make the node look alive.
                 tokio::select! {
                     () = serving => {}
                     () = crate::sync::wait_until_displaced(&inner) => {}

@@ -4,7 +4,8 @@
 //! only root can enter, and a host process owns its task's directories. The shared directory is open to all tasks of
 //! the group.
 //!
-//! Blocking; called on a pool. Reads for the API go through `fs`, where the kernel confines them to the directory.
+//! Blocking; called on a thread pool. Reads for the API go through `fs`, where the kernel confines them to the
+//! directory.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};

@@ -69,7 +69,7 @@ impl Credentials {
     }
 }
 
-/// A task's variables, and the values of its references.
+/// A task's variables, and the values that `${…}` references resolve to.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,

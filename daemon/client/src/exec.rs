@@ -48,7 +48,8 @@ impl Client {
         Ok([&action.command].into_iter().chain(action.args.iter().flatten()).cloned().collect())
     }
 
-    /// Runs a command in a task, with a terminal of the given size or with three pipes.
+    /// Runs a command in a task, with a terminal of the given size or with three pipes. After an agent restart it first
+    /// waits for adoption: the reattachment to the tasks that are still running.
     pub async fn exec(
         &self,
         id: AllocationId,

@@ -87,7 +87,7 @@ pub fn fingerprint_node(
         set_attribute(&mut node, "unique.advertise.address", &config.http_address);
     }
     host::fingerprint(&mut node, config);
-    // The built-in catalog stands in for Consul, whose attributes job files read.
+    // The agent's built-in service catalog stands in for Consul, whose attributes job files read.
     let name = node.name.clone();
     set_attribute(&mut node, "consul.datacenter", &config.datacenter);
     set_attribute(&mut node, "unique.consul.name", name);

@@ -25,10 +25,10 @@ pub use follow::FileStream;
 pub use logs::LogStream;
 pub use nomadd_supervisor::logs::Stream;
 
-/// The size of one read, and the maximum size of a frame.
+/// The size of one read, and the maximum size of a frame, which is one message of a file or log stream.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
-/// How long a replacement on another node may take to request the files.
+/// How long a replacement allocation on another node may take to request the files.
 const MIGRATION_GRACE: Duration = Duration::from_secs(15);
 /// The interval between checks for finished migrations.
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
@@ -187,7 +187,8 @@ impl Client {
 }
 
 impl Client {
-    /// Waits until no disk migration from this node is running or expected, because they need this agent.
+    /// Waits until no disk migration from this node is running or expected, because they need this agent. A running one
+    /// has a *hold* on the files, which prevents their removal.
     pub async fn wait_for_migrations(&self) {
         let is_released = |shared: &Arc<SharedAllocState>| {
             let now = self.0.context.runtime.clock.now();

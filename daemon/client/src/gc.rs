@@ -21,7 +21,8 @@ use crate::stats;
 /// How long files are kept after the replacement is due, since it may wait for capacity.
 const REPLACEMENT_GRACE: Duration = Duration::from_secs(600);
 
-/// The servers get this many intervals, but at most `MAX_GRACE`, to confirm allocations before orphans are removed.
+/// The servers get this many collection intervals, but at most `MAX_GRACE`, to tell the node which allocations it has
+/// before orphaned directories are removed.
 const GRACE_INTERVALS: u32 = 10;
 const MAX_GRACE: std::time::Duration = std::time::Duration::from_secs(600);
 
@@ -133,15 +134,16 @@ async fn remove_files(context: &Context, shared: &SharedAllocState) -> bool {
     }
 }
 
-/// Removes orphaned allocation directories and unused images, once the servers have had time to confirm allocations.
-/// After a boot, tasks restart only when the servers are back, and the image registry may be unavailable then.
+/// Removes orphaned allocation directories and unused images, once the servers have had time to tell the node which
+/// allocations it has. After a boot, tasks restart only when the servers are back, and the image registry may be
+/// unavailable then.
 async fn remove_orphans_and_images(inner: &Arc<ClientInner>) {
     let pool_inner = Arc::clone(inner);
     let remove = move || {
         sweep_orphans(&pool_inner);
         pool_inner.context.drivers.collect_old_images();
     };
-    // At a shutdown this is cancelled, and the next agent finishes it.
+    // At a shutdown this is cancelled, and it is finished after the agent's next start.
     drop(inner.context.import_pool.run(remove).await);
 }
 
@@ -194,7 +196,8 @@ impl ClientInner {
         })
     }
 
-    /// The terminal allocations that match `predicate` and have no hold on their files, oldest first.
+    /// The terminal allocations that match `predicate` and have no *hold* (a guard against removal) on their files,
+    /// oldest first.
     fn terminal_allocations(
         &self,
         predicate: impl Fn(&SharedAllocState) -> bool,

@@ -1,4 +1,4 @@
-//! The resource limits, cores and kill signal of a task, from the job and what the node has. Pure.
+//! The resource limits, cores and kill signal of a task, from the job and what the node has. It performs no I/O.
 
 use nomadd_driver::Registry;
 use nomadd_model::{AllocatedTaskResources, Node, Task};

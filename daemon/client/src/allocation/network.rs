@@ -29,7 +29,7 @@ use crate::environment::{Environment, has_own_network, port_map};
 const CONTAINER_DRIVERS: [&str; 3] = nomadd_driver::docker::DRIVER_NAMES;
 /// The length of an allocation ID as text.
 const ID_LENGTH: usize = 36;
-/// The alias of the addresses that a port gets when the job names no host network.
+/// The name of the host network whose addresses a port gets when the job names none.
 const DEFAULT_ALIAS: &str = "default";
 
 /// The network of a group that has to be set up, or for which files have to be written.
@@ -127,7 +127,7 @@ fn port_mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope)
     mappings
 }
 
-/// Sets up the allocation's network, or reuses the one that an earlier agent set up.
+/// Sets up the allocation's network, or reuses the one that was set up before the agent restarted.
 pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Result<(), String> {
     let Some(request) = build_request(context, assigned, environment) else { return Ok(()) };
     check_names(&request)?;
@@ -162,7 +162,7 @@ enum NetworkScope {
     Container,
 }
 
-/// Reuses the network that an earlier agent set up, or creates it if its ports are free.
+/// Reuses the network that was set up before the agent restarted, or creates it if its ports are free.
 async fn attach(
     context: &Context,
     assigned: &AssignedAllocation,
@@ -210,7 +210,7 @@ async fn attach(
     Ok(attachment)
 }
 
-/// Has the agent close its DNS or catalog listener if the allocation holds that port.
+/// Has the agent close its own DNS or service catalog listener if the allocation holds that port.
 pub async fn release_agent_ports(context: &Context, resources: &AllocatedResources) {
     let networks = resources.shared.networks.iter().chain(resources.tasks.values().flat_map(|task| &task.networks));
     let network_ports = networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));

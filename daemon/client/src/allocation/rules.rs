@@ -1,4 +1,4 @@
-//! The job settings that the state machines in `state_machine` and `task` need.
+//! The job settings ("rules") that the state machines of an allocation and of its tasks need.
 
 use std::collections::BTreeMap;
 

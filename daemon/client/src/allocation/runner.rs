@@ -2,8 +2,12 @@
 //! the state.
 //!
 //! There is one tokio task per allocation. It sets the desired state of one `TaskRunner` per task (module `tasks`) and
-//! calls the allocation's hooks (module `hooks`). `prev_alloc` and `memory_gate` precede a first start, `adopt` follows
-//! a restart of the agent, `request` serves restarts and signals, and `report` updates the servers.
+//! calls the allocation's hooks (module `hooks`). `prev_alloc` and `memory_gate` precede a first start, `adopt`
+//! reattaches to running tasks after a restart of the agent, `request` serves restarts and signals, and `report`
+//! updates the servers.
+//!
+//! A *suspended* allocation was stopped by a host shutdown or reboot. It starts again once a server *confirms* it, by
+//! sending it to the node again. An *executor* is the monitor process of one task.
 
 mod adopt;
 mod event_log;
@@ -50,9 +54,9 @@ const INBOX_CAPACITY: usize = 64;
 /// Whether an allocation is new or restored.
 #[derive(Debug)]
 pub enum RunnerOrigin {
-    /// Newly assigned. It starts once the barrier is passed.
+    /// Newly assigned. It starts once the allocations that it waits for have stopped.
     New(StartBarrier),
-    /// Persisted by an earlier agent.
+    /// Persisted before the agent restarted.
     Restored(StoredRunnerState),
 }
 
@@ -510,8 +514,8 @@ pub async fn remove_allocation(context: &Arc<Context>, shared: &Arc<SharedAllocS
     let removal = context.removal_pool.run(move || {
         let destroyed = directory.destroy().map_err(|error| error_chain(&error));
         if destroyed.is_err() {
-            // Emptying the trash is retried periodically, and there no successor can mistake the remaining files for
-            // the complete data.
+            // The rest goes to the trash directory, whose removal is retried periodically, and where no successor can
+            // mistake it for the complete data.
             drop(directory.move_to_trash());
         }
         store.remove(id).map_err(|error| error_chain(&error)).and(destroyed)

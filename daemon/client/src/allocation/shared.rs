@@ -20,7 +20,7 @@ use crate::directory::AllocationDirectory;
 use crate::environment::Credentials;
 use crate::services::registry::ServiceRegistry;
 
-/// The maximum number of concurrent holds on an allocation's files.
+/// The maximum number of concurrent holds on an allocation's files. A hold is a [`FileAccessGuard`].
 const MAX_HOLDS: u32 = 1024;
 
 /// Prevents the removal of an allocation's files until it is dropped.
@@ -97,7 +97,7 @@ pub struct RunningTask {
 /// A message to an allocation's runner.
 #[derive(Debug)]
 pub enum RunnerMessage {
-    /// The servers sent a new assignment, which is in the view.
+    /// The servers sent a new assignment, which is in [`AllocView::assigned`].
     Assigned(UpdateKind),
     /// A task started.
     TaskStarted(SharedStr, Handle, Vec<String>),
@@ -263,7 +263,8 @@ impl SharedAllocState {
         drop(view);
         *self.hook_data() = HookData::default();
     }
-    /// Signals that the adoption of an earlier agent's processes has finished.
+    /// Signals that adoption has finished: the agent has reattached to the processes that were started before it
+    /// restarted.
     pub fn finish_adoption(&self) {
         self.adoption_finished.send_replace(true);
     }

@@ -1,6 +1,7 @@
 //! The state machine of an allocation, on top of those of its tasks: lifecycle order, stop order, health and status.
 //!
-//! Inputs in, actions out; time and seeds are parameters. `runner.rs` performs the actions.
+//! Inputs in, actions out; time and the random seeds for restart jitter are parameters. `runner.rs` performs the
+//! actions.
 //!
 //! A host shutdown *suspends* an allocation: its tasks stop, and start again after the boot if the servers confirm it.
 
@@ -86,8 +87,8 @@ pub enum AllocationInput {
     Abandon(SmallMap<SharedStr, TaskState>),
     /// An input for one task.
     Task(SharedStr, TaskInput),
-    /// Adopted tasks, whose start may not have been persisted. They come in one input so that no task starts before all
-    /// are known.
+    /// Tasks whose processes were found running after an agent restart, and whose start may not have been persisted.
+    /// They come in one input so that no task starts before all are known.
     AdoptedTasks(Vec<(SharedStr, TaskInput)>),
     /// Stops the allocation.
     Stop(KillMode),

@@ -14,8 +14,8 @@ use crate::allocation::rules::{LifecycleRole, TaskRules};
 
 /// How many events of a task are kept.
 const MAX_EVENTS: usize = 10;
-/// The size limit of an event's detail. Errors can quote untrusted input, such as a megabyte-long user name in an
-/// image, and the servers reject oversized messages.
+/// The size limit of one value in an event's details. Errors can quote untrusted input, such as a megabyte-long user
+/// name in an image, and the servers reject oversized messages.
 const MAX_DETAIL_BYTES: usize = 2000;
 
 string_enum! {
@@ -372,7 +372,7 @@ impl TaskMachine {
             && matches!(self.stored.phase, Phase::Running | Phase::ShutdownDelay | Phase::Stopping)
     }
 
-    /// Handles an input and returns the action to perform.
+    /// Handles an input and returns the action to perform. `seed` determines the jitter of a restart delay.
     pub fn handle(&mut self, input: TaskInput, now: Time, seed: u64) -> Option<Action> {
         let phase = self.stored.phase;
         match (input, phase) {

@@ -85,7 +85,7 @@ pub fn exec_request(
     })
 }
 
-/// The host paths that the containers of an allocation bind.
+/// The host paths that the containers of an allocation bind-mount.
 pub fn bind_sources(context: &Context, shared: &SharedAllocState) -> Vec<PathBuf> {
     let assigned = shared.assigned();
     let tasks = job_and_group(&assigned).into_iter().flat_map(|(_, group)| &group.tasks);

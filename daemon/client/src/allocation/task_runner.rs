@@ -2,7 +2,8 @@
 //! across all restarts of the task.
 //!
 //! The desired state is in a `watch` channel, so the allocation's runner never waits for a task. A started process and
-//! an adopted one are supervised by the same code, and every stop goes through `pre_kill`.
+//! an *adopted* one (found running after an agent restart) are supervised by the same code, and every stop goes through
+//! `pre_kill`.
 
 pub mod driver;
 pub mod process;

@@ -123,7 +123,8 @@ impl ServerCertVerifier for SkipVerification {
     }
 }
 
-/// Awaits an exchange while its connection is driven. Nothing is spawned, so dropping the future closes the connection.
+/// Awaits a request and its response while their connection is driven. Nothing is spawned, so dropping the future
+/// closes the connection.
 pub async fn drive_connection<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
     tokio::pin!(exchange);
     tokio::select! {

@@ -14,7 +14,7 @@ const MAX_REDIRECTS: usize = 10;
 /// Bounds the headers of a response, and what is buffered of its body.
 const MAX_BUFFER: usize = 64 << 10;
 
-/// Sends the request, and evaluates the final response by the provider's rules.
+/// Sends the request, and evaluates the final response by the rules of the service's `provider`, Nomad or Consul.
 pub async fn probe(initial: &HttpProbe, provider: Provider) -> Result<CheckResult, ProbeError> {
     let mut redirected = None;
     for _ in 0..=MAX_REDIRECTS {

@@ -18,7 +18,7 @@ use crate::services::spec::ServiceOwner;
 /// The longest wait for the first run, so that a long interval does not hold up a deployment.
 const MAX_FIRST_DELAY: Duration = Duration::from_secs(5);
 
-/// Runs a check until the future is dropped.
+/// Runs a check until the future is dropped. `owner` is the task that declares the service, or `None` for the group.
 pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) {
     let (registered_at, mut streak) = (Instant::now(), Streak::default());
     let mut restart_watch = spec.restart.map(|rule| RestartWatch::new(rule, spec.interval));

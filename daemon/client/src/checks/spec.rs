@@ -15,7 +15,7 @@ pub struct CheckSpec {
     pub id: String,
     /// Its name.
     pub name: String,
-    /// The provider whose rules map an HTTP status to a state.
+    /// The service's `provider`, Nomad or Consul, whose rules map an HTTP status to a state.
     pub provider: Provider,
     /// The probe to run.
     pub probe: Probe,

@@ -1,4 +1,5 @@
-//! Applies the servers' assignments: starts, updates and removes allocations.
+//! Applies the servers' assignments: starts, updates and removes allocations. An *assignment* is an allocation with its
+//! job, as the servers send it to the node. A *runner* is the event loop of one allocation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -119,8 +120,9 @@ impl ClientInner {
             self.record_never_started(&assigned.allocation);
             return;
         }
-        // A stopped allocation still runs its start barrier if it was to take over files or wait for others. Its
-        // successor waits only for it, and the servers reassign its resources as soon as it is terminal.
+        // A stopped allocation still goes through its start barrier (the wait for other allocations) if it was to take
+        // over files or wait for others. Its successor waits only for it, and the servers reassign its resources as
+        // soon as it is terminal.
         let must_wait = || {
             let barrier = self.start_barrier(&assigned);
             let any_stopping = barrier.stopping.iter().any(|alloc| !alloc.runner.is_closed());
@@ -237,8 +239,8 @@ impl ClientInner {
     }
 }
 
-/// A local allocation and its predecessors, newest first, each with a hold on its files. The list ends at the first
-/// that is being removed.
+/// A local allocation and its predecessors, newest first, each with a guard that prevents the removal of its files. The
+/// list ends at the first that is being removed.
 pub(crate) fn predecessors(
     allocations: &BTreeMap<AllocationId, Arc<SharedAllocState>>,
     newest: AllocationId,

@@ -47,7 +47,8 @@ impl JobTable {
         }
     }
 
-    /// For an unknown group this returns the header, so that the allocation fails with an error that names the group.
+    /// For an unknown group this returns the job without groups, so that the allocation fails with an error that names
+    /// the group.
     fn job_for(&self, allocation: &Allocation) -> Option<Arc<Job>> {
         let Allocation { namespace, job_id, job_create_index, job_version, task_group, .. } = allocation;
         let version = self.0.get(&(namespace.clone(), job_id.clone(), *job_create_index, *job_version))?;

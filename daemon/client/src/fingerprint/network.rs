@@ -1,4 +1,7 @@
 //! The host's network interfaces and addresses, and the choice of those on which ports are assigned.
+//!
+//! An address's *alias* is the name of the host network that it belongs to. The *uplink* is the interface of the
+//! default route; the first one with a MAC address is remembered, and preferred whenever it has an address.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -74,8 +77,8 @@ pub async fn watch_addresses(context: Arc<Context>, registrations: watch::Sender
         let pool_context = Arc::clone(&context);
         if let Ok(true) = context.pool.run(move || refresh_addresses(&pool_context)).await {
             tracing::info!("the host's addresses have changed");
-            // Close the streams first. With another network card, the servers would mistake them for those of a cloned
-            // node.
+            // Resetting the count closes the node's RPC streams to the servers first. With another network card, the
+            // servers would mistake them for those of a cloned node.
             registrations.send_replace(0);
             context.metadata.request_registration();
         }

@@ -13,11 +13,11 @@ use nomadd_network::fingerprint::{find_plugins, plugin_versions};
 use crate::context::Context;
 use crate::fingerprint::set_attribute;
 
-/// How often the plugin directories are polled while a bridge plugin is missing.
+/// How often the plugin directories are polled while a CNI plugin that bridge networking needs is missing.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Fingerprints the plugins and registers the node again. It keeps polling while the bridge lacks one, which may be
-/// installed later or have timed out during the boot.
+/// Fingerprints the plugins and registers the node again. It keeps polling while bridge networking lacks one, which may
+/// be installed later or have timed out during the boot.
 pub async fn fingerprint(context: Arc<Context>) {
     let mut previous = BTreeMap::new();
     loop {
@@ -47,7 +47,7 @@ fn set_versions(node: &mut Node, versions: &BTreeMap<String, String>) {
     }
 }
 
-/// The bridge's plugins that have not been detected.
+/// The plugins that bridge networking needs and that have not been detected.
 fn missing_bridge_plugins(node: &Node) -> Vec<&'static str> {
     let is_missing = |plugin: &&str| !node.attributes.contains_key(version_attribute(plugin).as_str());
     BRIDGE_PLUGINS.into_iter().filter(is_missing).collect()

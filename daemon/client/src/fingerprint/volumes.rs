@@ -49,8 +49,8 @@ impl PendingVolume {
     }
 }
 
-/// Probes the configured volumes. One that is missing is not offered until it appears. One whose file system does not
-/// respond stays offered if it is in `previous`, so that its tasks keep waiting for it.
+/// Probes the configured volumes. One that is missing is not offered to jobs until it appears. One whose file system
+/// does not respond stays offered if it is in `previous`, so that its tasks keep waiting for it.
 pub async fn fingerprint(
     configured: &BTreeMap<String, HostVolume>,
     previous: &BTreeMap<String, HostVolumeInfo>,

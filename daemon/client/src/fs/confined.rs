@@ -1,7 +1,7 @@
 //! Opens files only beneath an allocation's directory, using openat2 with RESOLVE_BENEATH and NO_MAGICLINKS. Only
 //! directories and regular files are opened for reading.
 //!
-//! Blocking; called on a pool.
+//! Blocking; called on a thread pool.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -48,7 +48,7 @@ impl ConfinedRoot {
         }
     }
 
-    /// Finds a file without opening it.
+    /// Locates a file: returns an `O_PATH` descriptor, which does not open it for I/O.
     fn locate(&self, operation: &'static str, path: &str) -> Result<(OwnedFd, Stat), FsError> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let root = rustix::fs::openat(CWD, &self.path, flags | OFlags::DIRECTORY | OFlags::NOFOLLOW, Mode::empty())

@@ -13,7 +13,7 @@ use crate::fs::{AllocationFiles, CHUNK_BYTES, FollowMode, FsError, OffsetOrigin,
 
 const LOG_DIR: &str = "alloc/logs";
 
-/// The output of a task in frames.
+/// The output of a task in frames, the messages of the logs API.
 #[derive(Debug)]
 pub struct LogStream {
     root: ConfinedRoot,

@@ -17,8 +17,8 @@ use crate::hooks::handle::AllocHandle;
 pub enum AllocOrigin {
     /// The allocation is new on this node.
     Fresh,
-    /// The agent was restarted, and tasks may be running. They are adopted only after `prerun`, so a hook whose work is still in
-    /// place must return without waiting for servers or plugins.
+    /// The agent was restarted, and tasks may be running. It reattaches to them only after `prerun`, so a hook whose
+    /// work is still in place must return without waiting for servers or plugins.
     Restored,
     /// The host was rebooted. No task is running, and mounts and namespaces are gone.
     Rebooted,
@@ -41,15 +41,16 @@ pub type SetupError = Box<dyn std::error::Error + Send + Sync>;
 pub trait AllocHook: Send + Sync {
     /// Names the hook in logs and keys its state, so it must not change between releases.
     fn name(&self) -> &'static str;
-    /// Whether `prerun` and `postrun` may be cancelled. A hook that returns false must bound its own time and must not await `emit`.
+    /// Whether `prerun` and `postrun` may be cancelled. A hook that returns false must bound its own time and must not
+    /// await [`AllocHandle::emit`].
     fn is_cancellable(&self) -> bool {
         true
     }
-    /// Runs before any task starts or is adopted. It is cancelled when the allocation is stopped.
+    /// Runs before any task starts or is reattached to. It is cancelled when the allocation is stopped.
     async fn prerun(&mut self, _alloc: &AllocHandle, _origin: AllocOrigin) -> Result<(), SetupError> {
         Ok(())
     }
-    /// Runs when the job was updated in place or the allocation was promoted. It must not wait.
+    /// Runs when the job was updated in place or the allocation was promoted from canary. It must not wait.
     async fn update(&mut self, _alloc: &AllocHandle) {}
     /// Runs before all tasks of a group with services are restarted, and before its `shutdown_delay`. It must not wait.
     async fn pre_restart(&mut self, _alloc: &AllocHandle) {}

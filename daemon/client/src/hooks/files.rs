@@ -80,7 +80,7 @@ pub(crate) struct Permissions {
 pub(crate) enum ReplaceMode {
     /// Readers see the old content or the new one.
     ByRename,
-    /// A container that binds the single file would keep the old one after a rename.
+    /// Keeps the inode. A container that bind-mounts the single file would keep the old one after a rename.
     InPlace,
 }
 
@@ -159,7 +159,7 @@ fn open_root(sandbox: &Sandbox) -> io::Result<File> {
     Ok(rustix::fs::open(&sandbox.alloc_dir, flags, Mode::empty())?.into())
 }
 
-/// Finds a file beneath `directory` without opening it.
+/// Returns an `O_PATH` descriptor of a file beneath `directory`, which does not open it for I/O.
 fn locate(directory: &File, path: &Path, flags: OFlags) -> io::Result<File> {
     let (flags, resolve) =
         (flags | OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);

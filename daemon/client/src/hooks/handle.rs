@@ -1,4 +1,5 @@
-//! The handles through which hooks see and act on their allocation and task.
+//! The handles through which hooks see and act on their allocation and task. A hook is one lifecycle step, such as
+//! rendering templates. The *runner* is the allocation's event loop, and its *inbox* is its message channel.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -187,7 +188,7 @@ impl AllocHandle {
     pub(crate) fn services_changed(&self) {
         drop(self.shared.runner.try_send(RunnerMessage::ServicesChanged));
     }
-    /// The addresses and ports of a task, or of the group.
+    /// The addresses and ports of the task `owner`, or of the group if it is `None`.
     pub(crate) fn addresses(&self, owner: &ServiceOwner) -> Addresses {
         let assigned = self.assigned();
         let namespace_addresses = |current: Option<Arc<Attachment>>| {
@@ -268,8 +269,9 @@ impl TaskHandle {
     pub fn base_environment(&self) -> Environment {
         task_env::without_hooks(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
     }
-    /// Replaces the variables that this hook adds. They override the task's `env`, and reach the next start, the interpolation of
-    /// the driver's configuration, scripts and `alloc exec`. They are not persisted: set them again after an adoption.
+    /// Replaces the variables that this hook adds. They override the task's `env`, and reach the next start, the
+    /// interpolation of the driver's configuration, scripts and `alloc exec`. They are not persisted: set them again
+    /// after an agent restart.
     pub fn set_environment(&self, variables: BTreeMap<String, String>) {
         let mut data = self.alloc.shared.hook_data();
         data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook, variables);
@@ -294,8 +296,8 @@ impl TaskHandle {
     pub fn driver_config(&self) -> Value {
         self.environment().interpolate_value(&Value::Object(self.definition().config))
     }
-    /// The host paths that the containers of the allocation bind. A file among them must be rewritten in place, because a
-    /// container keeps the old file after a rename.
+    /// The host paths that the containers of the allocation bind-mount. A file among them must be rewritten in place,
+    /// because a container keeps the old file after a rename.
     pub fn bind_sources(&self) -> Vec<PathBuf> {
         task_env::bind_sources(&self.alloc.context, &self.alloc.shared)
     }

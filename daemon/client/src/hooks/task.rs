@@ -31,15 +31,15 @@ use crate::hooks::handle::TaskHandle;
 pub enum TaskOrigin {
     /// A process is about to be started, for the first time or again.
     Start,
-    /// The process was started by an earlier agent and is running. The hook only restores its own state: it must not wait for
-    /// anything, and its error is reported without harm to the task.
+    /// The process was started before the agent restarted, and is still running. The hook only restores its own state:
+    /// it must not wait for anything, and its error is reported without harm to the task.
     Adopted,
 }
 
 /// What the `prestart` hooks contribute to one start of a task.
 #[derive(Debug)]
 pub struct TaskStart {
-    /// Whether a process is started or adopted.
+    /// Whether a process is started or already running.
     pub origin: TaskOrigin,
     /// What the driver mounts into the task.
     pub mounts: Vec<TaskVolume>,
@@ -70,13 +70,14 @@ pub trait TaskHook: Send {
     fn is_cancellable(&self) -> bool {
         true
     }
-    /// Runs before each start and once after an adoption. It is cancelled when the task is stopped.
+    /// Runs before each start, and once for a process that is still running after an agent restart. It is cancelled
+    /// when the task is stopped.
     async fn prestart(&mut self, _task: &TaskHandle, _start: &mut TaskStart) -> Result<(), StartFailure> {
         Ok(())
     }
-    /// Runs when the process is running, after each start and after an adoption.
+    /// Runs when the process is running: after each start, and after an agent restart.
     async fn poststart(&mut self, _task: &TaskHandle) {}
-    /// Runs when the job was updated in place or the allocation was promoted.
+    /// Runs when the job was updated in place or the allocation was promoted from canary.
     async fn update(&mut self, _task: &TaskHandle) {}
     /// Runs before the process is signalled to exit, whatever the reason, and before its `shutdown_delay`.
     async fn pre_kill(&mut self, _task: &TaskHandle) {}

@@ -71,8 +71,8 @@ fn with_current_addresses(stored: &AllocatedResources, node: &Node, host_address
     resources
 }
 
-/// The replacement for a lost address: same host network and family, and never a public address for a private one, so
-/// that the port is not exposed more widely.
+/// The replacement for a lost address: same host network (a node address's `alias`) and family, and never a public
+/// address for a private one, so that the port is not exposed more widely.
 fn replacement_address<'a>(
     stored: &str,
     host_network: &str,

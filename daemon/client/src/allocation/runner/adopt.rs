@@ -1,7 +1,8 @@
-//! Reattaches to the tasks that an earlier agent started, and feeds the results to the allocation's state machine.
+//! Adoption: reattaches to the tasks that were started before the agent restarted, and feeds the results to the
+//! allocation's state machine. An *executor* is the monitor process of one task, which outlives the agent.
 //!
-//! A *suspended* allocation was interrupted by a host shutdown or reboot. Its tasks start again only after a server
-//! has confirmed that it should still run.
+//! A *suspended* allocation was interrupted by a host shutdown or reboot. Its tasks start again only after a server has
+//! confirmed that it should still run.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Calls the hooks of an allocation, and keeps reading the inbox while one of them waits.
+//! Calls the hooks of an allocation, and keeps reading the runner's message inbox while one of them waits.
 
 use std::future::Future;
 use std::ops::ControlFlow;

@@ -61,7 +61,7 @@ impl AllocRunner {
             if !shared.directory.shared_dir().is_dir() {
                 tracing::warn!(id = %shared.id, "the directories of an allocation are missing; recreating them");
                 shared.directory.build(access)?;
-                // A successor looks for the files here again.
+                // The allocation that replaces this one looks for the files here again.
                 shared.lock().has_directories = true;
             }
             Ok::<_, DirectoryError>(())

@@ -11,10 +11,10 @@ use nomadd_model::{AllocatedResources, AllocationId, Node};
 
 use crate::allocation::shared::SharedAllocState;
 
-/// The existing allocations of a node that has too little memory for them and a new one.
+/// Holds back a new allocation on a node that has too little memory for it and the existing ones.
 #[derive(Debug)]
 pub struct MemoryGate {
-    /// Each with its memory in MB.
+    /// The existing allocations, each with its memory in MB.
     existing: Vec<(Arc<SharedAllocState>, i64)>,
     /// How much memory they may use together when the new allocation starts.
     available_mb: i64,
@@ -55,7 +55,7 @@ impl MemoryGate {
         }) <= self.available_mb
     }
 
-    /// The allocations that are not terminal.
+    /// The allocations that are not terminal. The channel to an allocation's runner closes when it becomes terminal.
     fn active_allocs(&self) -> impl Iterator<Item = &(Arc<SharedAllocState>, i64)> {
         self.existing.iter().filter(|(alloc, _)| !alloc.runner.is_closed())
     }

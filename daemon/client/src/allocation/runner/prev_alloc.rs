@@ -38,7 +38,7 @@ type PrepareError = Box<dyn Error + Send + Sync>;
 pub struct StartBarrier {
     /// Stopping allocations on this node whose ports and memory the new one gets.
     pub stopping: Vec<Arc<SharedAllocState>>,
-    /// Set if the node has too little memory for the existing allocations and the new one.
+    /// Waits for memory; set if the node has too little for the existing allocations and the new one.
     pub memory_gate: Option<MemoryGate>,
     /// The predecessor, if it is on another node and may still write to the volumes.
     pub remote_predecessor: Option<AllocationId>,
@@ -150,8 +150,8 @@ impl AllocRunner {
                 if let Some(owner_index) = chain.iter().position(|(alloc, _)| alloc.lock().has_directories) {
                     // Release the older predecessors for garbage collection; this one may need their disk space.
                     chain.truncate(owner_index + 1);
-                    // Even if an earlier agent created directories, the predecessor has the files until `prepare` moves
-                    // them.
+                    // Even if directories were created before an agent restart, the predecessor has the files until
+                    // `prepare` moves them.
                     self.shared.lock().has_directories = false;
                     return chain.last().map(|(previous, _)| previous.directory.clone());
                 }

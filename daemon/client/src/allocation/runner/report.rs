@@ -26,8 +26,8 @@ impl AllocRunner {
         self.shared.lock().client_state = client_state;
     }
 
-    /// Queues an update if the state has changed. A suspended allocation reports nothing, because the servers may have
-    /// a newer status.
+    /// Queues an update if the state has changed. An allocation that a host shutdown suspended reports nothing, because
+    /// the servers may have a newer status.
     pub(super) fn report(&mut self) {
         if self.state_machine.is_suspended() && self.last_reported.is_none() {
             return;

@@ -1,4 +1,6 @@
 //! Connects the allocation's service registry to the health evaluation, to servers and to the disk.
+//!
+//! The *owner* of a service is the task that declares it, or `None` for the group.
 
 use nomadd_model::ServiceInstance;
 use nomadd_text::error_chain;
@@ -48,7 +50,7 @@ impl AllocRunner {
         self.shared.services().restore(self.services.saved.clone(), owners);
     }
 
-    /// After the adoption, only the tasks that are running have yet to register.
+    /// After the agent has reattached to the running tasks, only those have yet to register.
     pub(super) fn finish_restoring_services(&self) {
         for owner in spec::owners(&self.assigned) {
             if owner.as_ref().is_none_or(|task| !self.shared.lock().running.contains_key(task)) {

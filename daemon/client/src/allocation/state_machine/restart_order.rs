@@ -46,7 +46,7 @@ impl AllocationMachine {
         }
     }
 
-    /// Begins the queued restarts that are next in the stop order.
+    /// Begins the queued restarts that are next in the stop order, which is that of ascending `stop_rank`.
     pub(super) fn advance_restarts(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let restarting = self.tasks.values().filter(|task| task.is_restarting());
         let next_rank = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_stopping());

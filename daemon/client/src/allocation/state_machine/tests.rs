@@ -1,4 +1,7 @@
 //! Tests of the allocation state machine: start order, stop order and reported status.
+//!
+//! A *suspended* allocation was stopped by a host shutdown or power loss, and resumes once the servers confirm that it
+//! should still run. An *adopted* task was found running after an agent restart.
 
 use nomadd_model::{RestartPolicy, UpdateStrategy};
 

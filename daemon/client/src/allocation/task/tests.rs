@@ -1,4 +1,7 @@
 //! Tests of the task state machine: starts, exits, restarts, kills and their events.
+//!
+//! A task is *adopted* when its process is found running after an agent restart. A *rerun* restarts it together with
+//! the other tasks, in lifecycle order. The last argument of `handle` seeds the jitter of the restart delay.
 
 use nomadd_model::RestartPolicy;
 

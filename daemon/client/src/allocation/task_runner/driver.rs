@@ -28,7 +28,7 @@ const MIN_FREE_BYTES: u64 = 1 << 20;
 pub struct Attempt {
     /// How often the task was restarted.
     pub restarts: u64,
-    /// When an in-process task was started that is now resumed.
+    /// The original start time, if the task ran inside the agent's process and is resumed after an agent restart.
     pub resumed_from: Option<Time>,
 }
 
@@ -160,7 +160,7 @@ fn directory_owner(launch: &LaunchSpec) -> Option<Owner> {
     }
 }
 
-/// Wraps the handle of an adopted process as the task's driver would have.
+/// Wraps the handle of a process that was found running after an agent restart, as the task's driver would have.
 pub fn recover_task(context: &Context, shared: &SharedAllocState, name: &str, handle: Handle) -> Handle {
     let assigned = shared.assigned();
     let id = handle_id(&assigned, name);
@@ -207,12 +207,12 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
 pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation, name: &str) {
     if find_task(assigned, name).is_some_and(|task| Registry::needs_cleanup(&task.driver)) {
         let (pool_context, id) = (Arc::clone(context), handle_id(assigned, name));
-        // The pool stops when the agent exits, and the next agent removes what is left.
+        // The thread pool stops when the agent exits, and what is left is removed at the agent's next start.
         drop(context.cleanup_pool.run(move || pool_context.drivers.destroy_task(&id)).await);
     }
 }
 
-/// Whether a task runs inside the agent's process, so that it cannot be adopted and has to be resumed.
+/// Whether a task runs inside the agent's process, so that after an agent restart it is resumed instead of reattached.
 pub fn is_in_process(assigned: &AssignedAllocation, name: &str) -> bool {
     driver_of(assigned, name) == nomadd_driver::mock::NAME
 }

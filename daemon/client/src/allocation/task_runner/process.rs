@@ -1,4 +1,5 @@
-//! Stops the process of a task, and waits for its exit.
+//! Stops the process of a task, and waits for its exit. The *executor* is the task's monitor process, which delivers
+//! signals, enforces the kill timeout and writes the logs.
 
 use std::time::Duration;
 

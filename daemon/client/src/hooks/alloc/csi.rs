@@ -108,7 +108,7 @@ impl AllocHook for CsiHook {
     }
 }
 
-/// The persisted progress of the allocation's volumes.
+/// How far the allocation's volumes have got. It is persisted.
 #[derive(PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum VolumeProgress {
     Ready,

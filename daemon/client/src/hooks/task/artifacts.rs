@@ -15,7 +15,8 @@ use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, ta
 const MAX_PARALLEL_DOWNLOADS: usize = 3;
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The downloaded artifacts by index. One in `secrets` is lost at a reboot, so its value is the boot ID.
+/// The downloaded artifacts by their index in the task. One in the `secrets` tmpfs is lost at a reboot, so its value is
+/// the boot ID.
 type DownloadedArtifacts = BTreeMap<usize, Option<String>>;
 
 struct ArtifactsHook(Arc<Context>);

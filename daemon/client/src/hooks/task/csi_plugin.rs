@@ -24,7 +24,7 @@ const MIN_PROBE_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(1);
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(30);
 const UNHEALTHY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long other allocations get to start stopping together with the plugin, as at a shutdown.
+/// How long the allocations that use the plugin's volumes get to start stopping together with it, as at a shutdown.
 const STOP_GRACE: Duration = Duration::from_millis(250);
 /// How long a plugin's stop is delayed so that it can unmount the volumes of those allocations.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -129,13 +129,15 @@ impl CsiPluginHook {
     }
 }
 
-/// Names one instance of a plugin. It is short, because a `raw_exec` plugin has it in the 107 bytes of its socket's path.
+/// Names one instance of a plugin. It is short, because a `raw_exec` plugin has it in the 107 bytes of its socket's
+/// path.
 fn instance_name(task: &TaskHandle) -> String {
     let id = task.alloc().id().to_string().replace('-', "");
     format!("{}-{}", id.get(..16).unwrap_or(&id), task.name())
 }
 
-/// Probes one process of a plugin, for as long as it runs.
+/// Probes one process of a plugin, for as long as it runs. The plugin's `generation` is higher for an instance that
+/// starts later, and calls go to the highest.
 struct PluginMonitor {
     storage: Arc<Storage>,
     task: TaskHandle,

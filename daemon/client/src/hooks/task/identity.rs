@@ -1,4 +1,5 @@
-//! Gives a task its workload identities as files and environment variables, and renews those that expire.
+//! Gives a task its workload identities as files and environment variables, and renews those that expire. Each token is
+//! also saved in the task's `private` directory, to survive an agent restart.
 
 use std::io;
 use std::path::PathBuf;

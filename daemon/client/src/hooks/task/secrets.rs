@@ -1,4 +1,6 @@
-//! Fetches the `secret` blocks of a task, once, for the references `${secret.NAME.KEY}`.
+//! Fetches the `secret` blocks of a task, once, for the references `${secret.NAME.KEY}`. Nomad variables come from
+//! `catalog`, the node's cache of server data. The values are saved in the task's `private` directory, to survive an
+//! agent restart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

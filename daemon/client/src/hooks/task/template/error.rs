@@ -49,7 +49,8 @@ pub(super) enum BlockErrorKind {
 }
 
 impl BlockErrorKind {
-    /// Whether the same template and data may succeed later.
+    /// Whether the same template and data may succeed later. `Worker` is a failure of the separate process that renders
+    /// templates.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Write(_) | Self::Worker(_) | Self::ShuttingDown)
     }

@@ -1,5 +1,9 @@
 //! One template of a task: its subscriptions, when it is rendered next, and the render passes that bring its file up to
 //! date.
+//!
+//! A *pass* evaluates the template once with the data that has arrived; it is *complete* if no data was missing. The
+//! `catalog` is the node's cache of services, variables and KV entries, and a task's *grant* is the set of ACL policies
+//! that decide what it may read there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -108,7 +112,7 @@ impl TemplateInstance {
         self.render_at = Some(Instant::now());
     }
 
-    /// Takes over the file that an earlier agent wrote. A template with `once` is not rendered again.
+    /// Takes over the file that was written before the agent restarted. A template with `once` is not rendered again.
     pub async fn adopt(&mut self, context: &TemplateContext) -> Result<(), BlockErrorKind> {
         self.render_at = self.render_at.filter(|_| !self.block.once);
         if self.block.envvars {
