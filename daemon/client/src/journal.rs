@@ -1,5 +1,5 @@
-//! Reads a job's task output from the host's journal, for `http`. The supervisor implements both the reading and the
-//! writing.
+//! Reads a job's task output from the systemd journal, for the HTTP API. The `supervisor` crate, which runs task
+//! processes, implements both the reading and the writing.
 
 pub use nomadd_supervisor::journal::{FollowMode, JournalError, Lines, Query};
 

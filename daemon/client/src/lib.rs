@@ -1,9 +1,9 @@
 //! The client role: fingerprints the host, registers the node, runs the assigned allocations, reports their state, and
 //! serves their files, logs, statistics and exec sessions.
 //!
-//! `Client` is the handle that `http` and the binary hold. Decisions are pure state machines in `allocation`. The
-//! `supervisor` crate runs processes, and the `driver` crate configures them. An unreachable server stops no task
-//! unless its job sets `stop_on_client_after`.
+//! `Client` is the handle that the `http` crate and the agent binary hold. Decisions are pure state machines in
+//! `allocation`. The `supervisor` crate runs processes, and the `driver` crate configures them. An unreachable server
+//! stops no task unless its job sets `stop_on_client_after`.
 
 mod access;
 pub mod allocation;

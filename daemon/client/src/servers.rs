@@ -1,8 +1,8 @@
 //! The client's server list. One server is used until it fails, then the next.
 //!
 //! It implements `Connection`, so callers do not see how many servers there are. It refreshes the list from a server,
-//! keeps the configured addresses as a fallback, and rebalances periodically to spread nodes over the servers. A tunnel
-//! that a server requested goes to that server.
+//! keeps the configured addresses as a fallback, and rebalances periodically to spread nodes over the servers. A
+//! reverse tunnel, on which the node serves its HTTP API to a server, goes to the server that requested it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(180);
 /// The delay before a failed refresh is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The timeout of a hello call.
+/// The timeout of the `ServerHello` RPC, which returns the cluster's servers.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// The node switches servers after this many consecutive "no leader" errors.
 const MAX_LEADERLESS_CALLS: u32 = 3;
@@ -55,7 +55,7 @@ struct ListState {
     configured: Vec<String>,
     /// The addresses that the cluster reports. The first is in use.
     known: Vec<String>,
-    /// The server that holds the control stream.
+    /// The server of the `NodeControl` subscription, on which it requests reverse tunnels.
     control_server: Option<String>,
     /// Consecutive "no leader" errors of the server in use.
     leaderless_calls: u32,

@@ -1,4 +1,6 @@
 //! Starts a client: identity, local state, fingerprints, restored allocations and background loops.
+//!
+//! The supervisor runs the processes of tasks, each under an executor: a monitor process with its own state directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -127,7 +129,8 @@ impl Client {
         let task_ids: Vec<TaskHandleId> = task_ids.collect();
         let sweep_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
-        // interrupts it, the next agent finishes it.
+        // interrupts it, the restarted agent finishes it. It borrows `import_pool`, the threads for incoming disk
+        // migrations.
         let sweep = move || {
             sweep_context.drivers.remove_orphans(&task_ids, |allocation| {
                 belongs_to_other_agent(&sweep_context.config.alloc_dir, allocation)
@@ -142,7 +145,7 @@ impl Client {
         }
         inner.context.supervisor.remove_orphans(&inner.context.identity.id.to_string(), &stored_ids).await;
         let tasks = &inner.context.runtime.tasks;
-        // List the networks before new ones exist, and tear them down in the background, because plugins can hang.
+        // List the networks before new ones exist, and tear them down in the background, because CNI plugins can hang.
         let mut unused = inner.context.networks.ids_with_prefix("");
         unused.retain(|id| !stored_ids.contains(network::allocation_id_of(id)));
         let sweep_context = Arc::clone(&inner.context);

@@ -26,9 +26,9 @@ pub struct Storage {
     /// Holds the sockets of CSI plugins and their mounts. It contains no symlinks, like the kernel's list of mounts.
     csi_dir: PathBuf,
     plugins: Arc<Registry>,
-    /// The generation number of the next plugin registration.
+    /// Numbers the instances of CSI plugins in the order in which they start.
     generation_counter: AtomicU64,
-    /// Held while a plugin's base directory is mounted or unmounted.
+    /// Held while the directory in which a node plugin mounts its volumes is itself mounted or unmounted.
     base_dirs_lock: tokio::sync::Mutex<()>,
     host_volumes: HostVolumes,
     /// Whether a restore of each recorded host volume has been attempted since the agent started.

@@ -1,10 +1,11 @@
-//! The client's state on disk: for each allocation its assignment and its progress, each in a small file that is
-//! replaced atomically.
+//! The client's state on disk: for each allocation its assignment (the allocation and job that the servers sent) and
+//! the state of its runner, each in a small file that is replaced atomically.
 //!
 //! These files are not synced. A power loss also stops the tasks, and the servers know the assignments and their last
-//! state, so after a boot nothing starts before a server confirms it. Dynamic metadata exists only here, and is synced.
+//! state, so after a boot an allocation is suspended: nothing starts before a server confirms it. Dynamic metadata
+//! exists only here, and is synced.
 //!
-//! Blocking; called on a pool.
+//! The functions block, so call them on a thread pool.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -96,7 +97,7 @@ pub enum StoreError {
 /// An allocation as it is read from disk.
 #[derive(Debug)]
 pub enum StoredAllocation {
-    /// Its assignment and progress.
+    /// Its assignment and runner state.
     Intact(Box<AssignedAllocation>, StoredRunnerState),
     /// Unreadable, as after a power loss. Its leftovers must be removed.
     Corrupt(AllocationId),
@@ -131,7 +132,7 @@ impl Store {
         self.allocations_dir.join(id.to_string())
     }
 
-    /// The state directory of a task's executor.
+    /// The state directory of a task's executor, the process that monitors the task.
     pub fn executor_dir(&self, id: AllocationId, task: &str) -> PathBuf {
         self.allocation_dir(id).join("tasks").join(task)
     }
@@ -163,7 +164,7 @@ impl Store {
         )
     }
 
-    /// Persists an allocation's progress.
+    /// Persists an allocation's runner state.
     pub fn put_progress(&self, id: AllocationId, progress: &StoredRunnerState) -> Result<(), StoreError> {
         write(&self.allocation_dir(id), PROGRESS_FILE, progress, Durability::Unsynced)
     }
@@ -428,7 +429,7 @@ mod tests {
         }
         assert_eq!(suspended(), [false, false, false]);
         write(dir.path(), BOOT_ID_FILE, &"another", Durability::Unsynced).unwrap();
-        // A power loss emptied the progress file.
+        // A power loss emptied the runner state file.
         fs::write(store.allocation_dir(AllocationId::from_random([3; 16])).join(PROGRESS_FILE), b"").unwrap();
         assert_eq!(suspended(), [false, true, true]);
         assert_eq!(suspended(), [false, true, true], "they stay suspended until a server confirms them");

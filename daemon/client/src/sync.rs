@@ -279,7 +279,8 @@ pub async fn alloc_sync_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connec
     }
 }
 
-/// Servers store services only once all of them are upgraded. Until then the runners resend theirs at intervals.
+/// Servers store services only once all of them are upgraded. Until then the allocation runners resend theirs at
+/// intervals.
 fn resend_services_later(inner: &ClientInner, updates: &[AllocationUpdate]) {
     let deferred =
         updates.iter().filter(|update| update.services.as_ref().is_some_and(|services| !services.is_empty()));

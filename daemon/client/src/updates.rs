@@ -2,8 +2,8 @@
 //! server acknowledges it.
 //!
 //! A change of status or health is sent at once, together with everything queued; task events alone wait up to a
-//! second. Changes during a send form the next batch. The queue is bounded by the number of allocations. The runners
-//! fill it, and `sync` sends it.
+//! second. Changes during a send form the next batch. The queue is bounded by the number of allocations. The allocation
+//! runners fill it, and the `sync` module sends it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

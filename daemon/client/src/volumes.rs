@@ -1,4 +1,5 @@
-//! Reloads the static host volumes, and offers pending ones when they become available.
+//! Reloads the static host volumes. A pending volume, which is missing or whose file system has not responded, is
+//! advertised to the servers when it becomes available.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

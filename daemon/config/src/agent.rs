@@ -101,7 +101,7 @@ pub struct Discovery {
     pub recursors: Option<Vec<SocketAddr>>,
     /// Whether isolated tasks resolve through the agent.
     pub task_dns: bool,
-    /// Whether systemd-resolved is asked to route the catalog's domains to the agent.
+    /// Whether systemd-resolved is asked to route the DNS domains of service discovery to the agent.
     pub systemd_resolved: bool,
     /// Whether `consul.address` names an external Consul agent.
     pub external_consul: bool,
@@ -355,7 +355,7 @@ pub struct Scheduler {
     pub memory_oversubscription: bool,
     /// Whether job registrations are rejected.
     pub reject_job_registration: bool,
-    /// Whether the broker is paused.
+    /// Whether the evaluation broker is paused.
     pub pause_eval_broker: bool,
     /// The number of nodes that are scored for a group with affinities or spreads.
     pub node_limit: u64,
@@ -398,7 +398,7 @@ pub struct Client {
     pub node_pool: String,
     /// Metadata.
     pub meta: BTreeMap<String, String>,
-    /// Old-style options.
+    /// The `client.options` map.
     pub options: BTreeMap<String, String>,
     /// The interface on which ports are allocated; empty selects the one with the default route.
     pub network_interface: String,

@@ -76,7 +76,7 @@ struct Decoder {
     warnings: Vec<Warning>,
 }
 
-/// A block that may be absent.
+/// A block that may be absent. It maps each key to an entry: a parsed value (`Node`) with its source position.
 #[derive(Clone, Copy)]
 struct Block<'a>(Option<&'a BTreeMap<String, Entry>>);
 

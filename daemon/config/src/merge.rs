@@ -1,4 +1,6 @@
-//! Checks a file against the schema and merges it into the earlier ones.
+//! Checks a configuration file against the schema and merges it into the earlier ones.
+//!
+//! A schema `Key` is a tuple of name, type and support status. An `Entry` is a parsed value (`Node`) with its position.
 
 use std::collections::BTreeMap;
 
@@ -188,12 +190,13 @@ fn describe_kind(kind: Kind) -> &'static str {
     }
 }
 
-/// Merges `upper` into `lower` by Nomad's rules, and warns about settings that the merge discards.
+/// Merges the entries of a later file into those of the earlier ones by Nomad's rules, and warns about settings that
+/// the merge discards.
 pub fn overlay(lower: &mut BTreeMap<String, Entry>, upper: BTreeMap<String, Entry>, warnings: &mut Vec<Warning>) {
     overlay_block(lower, upper, false, warnings);
 }
 
-/// `resettable` is true in and below the `RESETTABLE_BLOCKS`.
+/// `resettable` is true in and below the `RESETTABLE_BLOCKS`, where a later file can reset a boolean to `false`.
 fn overlay_block(
     lower: &mut BTreeMap<String, Entry>,
     upper: BTreeMap<String, Entry>,

@@ -1,4 +1,4 @@
-//! One cron expression: Nomad's dialect translated to the seven fields that croner reads.
+//! One cron expression: Nomad's dialect translated to the seven fields that the `croner` crate reads.
 
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use croner::{Cron, CronError};

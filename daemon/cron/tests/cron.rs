@@ -1,4 +1,5 @@
-//! Tests of launch times: the corpus of Nomad's results, daylight saving, and invalid blocks.
+//! Tests of launch times: a comparison with recorded results of Nomad (the corpus), daylight saving, and invalid
+//! blocks.
 
 #![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 

@@ -1,4 +1,5 @@
-//! The watch cache: one subscription to the servers per distinct key, shared by all readers on this agent.
+//! The watch cache: one subscription to the servers per distinct key, shared by all readers on this agent. A key names
+//! the data to read, such as a service's instances or a variable.
 //!
 //! A value stays readable while no server responds. On-demand keys, which only DNS and HTTP callers have requested, are
 //! limited in number, because those callers choose the names; the keys of templates do not count against that limit and
@@ -75,7 +76,7 @@ struct Entry {
     key: Arc<DataKey>,
     sender: watch::Sender<Slot>,
     last_used: Instant,
-    /// True until a task reads the key.
+    /// True until the key is read through `Cache::watch`, as for a template.
     on_demand: bool,
     /// Ends the subscription when the entry is removed.
     _subscription: DropGuard,
@@ -87,7 +88,7 @@ impl Cache {
         Self(Arc::new(Inner { source, runtime, entries: Mutex::default() }))
     }
 
-    /// Reads a key on behalf of a task.
+    /// Reads a key on behalf of a Nomad task.
     pub fn watch(&self, key: DataKey) -> Watch {
         let mut entries = self.0.lock_entries();
         let entry = entries.entry(Arc::new(key)).or_insert_with_key(|key| self.subscribe(key));

@@ -1,4 +1,6 @@
-//! The catalog behind DNS and the Consul API, and the rules that both apply to its instances.
+//! The service catalog behind DNS and the Consul API, and the rules that both apply to its service instances.
+//!
+//! A `DataKey` names what to read, such as one service, and a `DataValue` is the result with its blocking query index.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

@@ -57,7 +57,7 @@ enum ApiError {
     TooLarge,
 }
 
-/// The API of one agent.
+/// The Consul-compatible API of one agent. `backend` provides token permissions and the key-value store once it is set.
 pub(crate) struct Api {
     pub catalog: Arc<dyn Catalog>,
     pub identity: AgentIdentity,

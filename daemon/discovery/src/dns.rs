@@ -1,4 +1,5 @@
-//! The DNS server: answers for `.consul` and `.nomad` from the catalog, and forwards other names for local callers.
+//! The DNS server: answers for `.consul` and `.nomad` from the service catalog, and forwards other names for local
+//! callers.
 
 mod forward;
 mod name;
@@ -41,8 +42,8 @@ pub(crate) enum Caller {
     Remote,
     /// This host or one of its allocations.
     Local,
-    /// A task whose query was addressed to the host's name servers. Their reverse lookups take precedence over the
-    /// catalog's.
+    /// A Nomad task whose query was addressed to the host's name servers and redirected here. Their reverse lookups
+    /// take precedence over the catalog's.
     Redirected,
 }
 

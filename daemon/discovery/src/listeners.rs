@@ -32,9 +32,9 @@ pub struct Config {
     pub dns: Option<SocketAddr>,
     /// Where the Consul API is served, if at all.
     pub consul_api: Option<SocketAddr>,
-    /// Where other names are forwarded to; `None` is the host's name servers.
+    /// The upstream DNS servers, for names outside `.consul` and `.nomad`; `None` is the host's name servers.
     pub recursors: Option<Vec<SocketAddr>>,
-    /// The bridge's own address with the prefix length of its subnet, on a client.
+    /// On a client, the address of the allocations' network bridge, with the prefix length of its subnet.
     pub bridge: Option<Ipv4Net>,
 }
 
@@ -47,7 +47,7 @@ pub struct Listeners {
     bound: Mutex<Vec<BoundListener>>,
 }
 
-/// One of the two services, with the tasks that own its sockets and connections.
+/// One of the two services, with the async tasks that own its sockets and connections.
 struct BoundListener {
     service: Service,
     address: SocketAddr,
@@ -108,9 +108,9 @@ impl Listeners {
         bound.iter().find(|listener| listener.service == service).map(|listener| listener.address)
     }
 
-    /// Serves DNS for redirected queries on a free port of a local address, and returns the port. `peers` limits the
-    /// callers. These sockets are separate so that tasks can still resolve names after the main listener's port is
-    /// released to a job.
+    /// Serves DNS on a free port of a local address, for queries that were addressed to the host's name servers and are
+    /// redirected there, and returns the port. `peers` limits the callers. These sockets are separate so that Nomad
+    /// tasks can still resolve names after the main listener's port is released to a job.
     pub fn serve_redirected(&self, address: Ipv4Addr, peers: Option<Ipv4Net>) -> io::Result<u16> {
         let peers =
             peers.map_or(PeerPolicy::All(Caller::Redirected), |peers| PeerPolicy::Only(peers, Caller::Redirected));
@@ -124,7 +124,7 @@ impl Listeners {
             let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
             bound.iter().filter(|listener| is_affected(listener)).map(|listener| listener.tasks.clone()).collect()
         };
-        // The entries stay until the sockets are closed, so that a second task of the job waits as well.
+        // The entries stay until the sockets are closed, so that a second Nomad task of the job waits as well.
         for tasks in closing {
             tasks.shutdown().await;
         }

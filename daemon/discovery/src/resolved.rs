@@ -36,7 +36,7 @@ pub enum Error {
     Timeout,
 }
 
-/// An installed route.
+/// The routing of the two DNS domains to the agent, while it is installed. It is not an IP route.
 #[derive(Debug)]
 pub struct Route(());
 

@@ -1,4 +1,5 @@
-//! The client of a real Consul: a [`Source`] for the watch cache, and the registration of services with its agent.
+//! The client of an external Consul: a [`Source`] of data for the agent's cache of watched services and keys, and the
+//! registration of services with Consul's agent.
 
 mod http;
 mod register;

@@ -18,7 +18,8 @@ use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, n
 pub(crate) const PRIVATE_MB: i64 = 4;
 const AGENT_ONLY: Permissions = Permissions { mode: 0o600, uid: None, gid: None };
 
-/// The task's environment with its directories as the host sees them, for the paths in its blocks.
+/// The task's environment with its directories as the host sees them, to interpolate the paths in its job
+/// specification.
 pub(crate) fn host_environment(task: &TaskHandle) -> Environment {
     let directory = task.directory();
     let host_paths = [
@@ -87,7 +88,8 @@ pub(crate) async fn user_ids(task: &TaskHandle, user: Option<String>) -> io::Res
     account.map(|user| Some((user.uid, user.gid))).map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// Saves a secret for the next agent. A failure is only logged, because that agent can fetch the secret again.
+/// Saves a secret across an agent restart. A failure is only logged, because the restarted agent can fetch the secret
+/// again.
 pub(crate) async fn save_private<T: Serialize>(task: &TaskHandle, name: &str, value: &T) {
     let saved = match serde_json::to_vec(value) {
         Ok(content) => write(task, &private_path(name), content, AGENT_ONLY).await,

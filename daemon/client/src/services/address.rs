@@ -102,7 +102,7 @@ impl Addresses {
         })
     }
 
-    /// A numeric port has no address, and the catalog then uses the node's.
+    /// A numeric port has no address, and the service catalog then uses the node's.
     fn host_ip<'a>(&'a self, port: Option<&Port<'a>>, label: &str) -> &'a str {
         match (port, self.resources.shared.networks.as_slice()) {
             (Some(port), _) => port.host_ip,

@@ -1,4 +1,4 @@
-//! Registers the node's services of provider consul with a real Consul agent. Requests are retried during a Consul
+//! Registers the node's services of provider consul with an external Consul agent. Requests are retried during a Consul
 //! outage.
 
 use std::collections::BTreeMap;

@@ -11,7 +11,8 @@ use crate::hooks::handle::{AllocHandle, BackgroundTask};
 use crate::services::registry::RegistrationOrigin;
 use crate::services::spec::{self, ServiceError, ServiceOwner, ServiceSpec, Workload};
 
-/// The registration of an owner's services. Dropping it stops the checks and leaves the services registered.
+/// The registration of the services of one owner: a group or a task. Dropping it stops the checks and leaves the
+/// services registered.
 #[derive(Debug)]
 pub struct Registration {
     owner: ServiceOwner,

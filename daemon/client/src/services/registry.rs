@@ -1,4 +1,5 @@
-//! The registered services of one allocation and the state of their checks. Pure.
+//! The registered services of one allocation and the state of their checks, by owner: the group or one of its tasks. It
+//! does no I/O.
 //!
 //! Its revision increases only when data that servers store changes, so a check that keeps its state causes no report
 //! and no write.

@@ -1,4 +1,5 @@
-//! Resolves the `service` blocks of a group or task into instances and checks: interpolation, addresses, canary forms. Pure.
+//! Resolves the `service` blocks of a group or task into instances and checks: interpolation, addresses, canary tags
+//! and metadata. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -25,7 +26,7 @@ pub struct ServiceSpec {
     pub instance: ServiceInstance,
     /// Its checks.
     pub checks: Vec<CheckSpec>,
-    /// Whether others may change its tags in a real Consul.
+    /// Whether others may change its tags in an external Consul.
     pub enable_tag_override: bool,
 }
 

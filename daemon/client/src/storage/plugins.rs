@@ -36,7 +36,7 @@ impl Storage {
         self.run_io("remove", self.socket_dir(instance), mount::remove_tree).await
     }
 
-    /// Creates the directory in which a node plugin mounts volumes, such that its mounts reach the host.
+    /// Creates a node plugin's base directory, in which it mounts volumes, such that its mounts reach the host.
     pub(crate) async fn create_base_dir(&self, plugin_id: &str) -> Result<(), StorageError> {
         let _guard = self.base_dirs_lock.lock().await;
         let create = |path: &Path| create_private_dir(path).and_then(|()| mount::make_shared(path));

@@ -39,7 +39,7 @@ async fn list_stat_and_read_return_files() {
     let (server, dir, agent, id) = start_sleeping_task("web", "echo 0123456789; echo '{}' > local/x.json").await;
     let path = dir.path().join(format!("alloc/{id}/web/local/x.json"));
     wait_until("the task to write its file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
-    // Output passes through the executor before it reaches the log.
+    // Output passes through the executor, the task's monitor process, before it reaches the log.
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
     wait_until("the output to reach the log", || fs::read(&log).is_ok_and(|bytes| bytes.len() > 10)).await;
     let files = agent.client.files(id).unwrap();
@@ -311,7 +311,7 @@ async fn gc_skips_files_needed_by_a_migration_or_replacement() {
     agent.crash().await;
 }
 
-/// The snapshot that another node sends for an allocation with one file.
+/// The disk snapshot (a tar archive) that another node sends for an allocation with one file.
 fn snapshot_response() -> Vec<u8> {
     let mut header = tar::Header::new_gnu();
     header.set_mode(0o644);

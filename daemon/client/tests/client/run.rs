@@ -1,4 +1,8 @@
-//! Allocations with real processes: running, failing, restarting, stopping gracefully, and adoption by the next agent.
+//! Allocations with real processes: running, failing, restarting, stopping gracefully, and adoption by a restarted
+//! agent.
+//!
+//! Each task runs under an executor, a monitor process that outlives the agent. An allocation's `progress` file holds
+//! the persisted state of its tasks.
 
 use std::fs;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Synchronisation between a node and its servers, including outages, new clusters and restored snapshots.
+//!
+//! The control stream is the subscription on which a server sends requests to the node. An allocation's `progress` file
+//! holds the persisted state of its tasks.
 
 use std::fs;
 

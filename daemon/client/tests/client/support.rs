@@ -54,7 +54,8 @@ impl Drop for TempDir {
 pub struct FakeServer {
     state: Mutex<FakeServerState>,
     changed: watch::Sender<u64>,
-    /// The responses of other nodes to snapshot requests, in order. The last one repeats.
+    /// The responses of other nodes ("peers") to requests for an allocation's disk snapshot, in order. The last one
+    /// repeats.
     snapshot_responses: watch::Sender<Vec<Vec<u8>>>,
     /// Whether the allocations of other nodes still run.
     peers_running: watch::Sender<bool>,
@@ -71,7 +72,7 @@ struct FakeServerState {
     subscribers: Vec<mpsc::Sender<Vec<u8>>>,
     /// The allocations omitted for the last subscriber, which already had them.
     omitted: Vec<AllocationId>,
-    /// Control streams.
+    /// The `NodeControl` subscriptions, on which a server sends requests to the node.
     control_streams: Vec<mpsc::Sender<Vec<u8>>>,
     registrations: u32,
     /// Whether services are dropped, as while some servers still run release 0.1.
@@ -386,7 +387,7 @@ impl TestAgent {
     }
 }
 
-/// The executor that was built with the tests.
+/// The binary of the executor, the per-task monitor process, that was built with the tests.
 fn executor_binary() -> Option<PathBuf> {
     let test_binary = std::env::current_exe().unwrap();
     let executor_path = test_binary.parent()?.parent()?.join("nomadd-executor");

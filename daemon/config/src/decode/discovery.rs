@@ -1,10 +1,11 @@
-//! Decodes the `discovery` and `client.template` blocks.
+//! Decodes the `client.template` block and the `discovery` block, which configures the agent's own DNS server and
+//! Consul-compatible service catalog API.
 
 use nomadd_model::TemplateSettings;
 
 use super::*;
 
-/// The limit exists because a query may wait two seconds for each recursor.
+/// The limit exists because a query may wait two seconds for each recursor (upstream DNS server).
 const MAX_RECURSORS: usize = 8;
 
 impl Decoder {

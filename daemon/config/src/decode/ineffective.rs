@@ -45,7 +45,7 @@ impl Decoder {
 
     /// A block with settings but without its `enabled` key is probably a mistake. `enabled = false` is deliberate.
     fn check_disabled_blocks(&mut self, root: Block<'_>, config: &Config) {
-        // Without any role this is a fragment, and another file may enable the block.
+        // A configuration that enables neither server nor client is partial, and another file may enable the block.
         if !config.server.enabled && !config.client.enabled {
             return;
         }

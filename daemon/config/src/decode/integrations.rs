@@ -85,7 +85,7 @@ impl Decoder {
         }
     }
 
-    /// `None` without an address: nomadd then serves the catalog itself.
+    /// `None` without an address: nomadd then serves Consul's service catalog API itself.
     pub(super) fn consul(&mut self, block: Block<'_>, interfaces: &Interfaces) -> Option<Consul> {
         let configured = block.text("address").filter(|address| !address.is_empty())?;
         let address = address::expand(configured, interfaces).unwrap_or_else(|message| {

@@ -11,8 +11,8 @@ use crate::catalog::BlockingQuery;
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
-/// The parameters that affect a response. Consistency modes do not: the catalog comes from the agent's cache, and keys
-/// from a server. There is no `Debug`, because of the token.
+/// The parameters that affect a response. Consistency modes do not: the catalog comes from the agent's cache, and
+/// key-value entries from a server. There is no `Debug`, because of the token.
 #[derive(Default)]
 pub struct Query {
     pub blocking: Option<BlockingQuery>,

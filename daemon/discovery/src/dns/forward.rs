@@ -1,7 +1,8 @@
-//! Forwards queries for other names to the recursors, unchanged except for their ID.
+//! Forwards queries for names outside `.consul` and `.nomad` to the recursors (upstream DNS servers), unchanged except
+//! for their ID.
 //!
-//! Identical queries share one exchange. That also breaks forwarding loops: a query that a recursor sends back waits
-//! for itself, and the original moves on to the next recursor when it times out.
+//! Identical queries share one exchange with a recursor. That also breaks forwarding loops: a query that a recursor
+//! sends back waits for itself, and the original moves on to the next recursor when it times out.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,8 +18,8 @@ use tokio::time::Instant;
 use super::transport::{read_frame, write_frame};
 use super::{HEADER_SIZE, Transport};
 
-/// The IP time to live of forwarded UDP queries, by which a firewall rule can distinguish them from those of tasks.
-/// Unlike a socket mark it cannot change how they are routed.
+/// The IP time to live of forwarded UDP queries, by which a firewall rule can distinguish them from those of Nomad
+/// tasks. Unlike a socket mark it cannot change how they are routed.
 pub const FORWARDED_TTL: u8 = 77;
 const RECURSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of distinct queries that wait for a recursor at a time.

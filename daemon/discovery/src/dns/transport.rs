@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use super::{Caller, MAX_UDP_SIZE, Responder, Transport};
 
-/// The maximum number of UDP queries per socket that wait for a server or a recursor. More are dropped, and their
-/// callers retry.
+/// The maximum number of UDP queries per socket that wait for a Nomad server or an upstream DNS server. More are
+/// dropped, and their callers retry.
 const MAX_PENDING_QUERIES: usize = 1024;
 /// The maximum number of TCP connections per listener.
 pub const MAX_CONNECTIONS: usize = 256;
@@ -35,7 +35,7 @@ pub async fn serve_udp(
         let Some(caller) = classify(peer.ip()) else { continue };
         let (packet, responder) = (buffer[..length].to_vec(), Arc::clone(&responder));
         let mut response = Box::pin(async move { responder.respond(&packet, Transport::Udp, caller).await });
-        // Most answers come from the cache at once, and do not need a task of their own.
+        // Most answers come from the cache at once, and do not need an async task of their own.
         match (&mut response).now_or_never() {
             Some(Some(response)) => drop(socket.send_to(&response, peer).await),
             Some(None) => {}

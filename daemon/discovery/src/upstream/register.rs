@@ -1,7 +1,7 @@
 //! Keeps the services of a node registered with its Consul agent.
 //!
-//! Consul runs the network checks itself, so instances keep their health while this agent restarts. A script runs inside its task,
-//! and its result is reported to a TTL check.
+//! Consul runs the network checks itself, so instances keep their health while the nomadd agent restarts. A script runs
+//! inside its task, and its result is reported to a TTL check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::{Consul, ConsulError, Method, parse_body, wire};
 /// The key of the service meta that names the owning node, so that several nodes can share one Consul agent.
 const OWNER_META: &str = "nomadd-node-id";
 const ID_PREFIX: &str = "_nomad-task-";
-/// The TTL of a TTL check. It outlasts a restart of the agent, and is renewed by each [`Registrar::refresh`].
+/// The TTL of a TTL check. It outlasts a restart of the nomadd agent, and is renewed by each [`Registrar::refresh`].
 const CHECK_TTL: Duration = Duration::from_secs(120);
 
 /// A service to register with the Consul agent.
@@ -83,7 +83,8 @@ pub enum CheckTarget {
 pub struct DesiredServices {
     /// The services that are registered.
     pub services: Vec<AgentService>,
-    /// The allocations that are still being restored. Their services stay as they are.
+    /// The allocations that are still being restored after a restart of the nomadd agent. Their services stay as they
+    /// are.
     pub restoring: BTreeSet<AllocationId>,
 }
 
@@ -104,7 +105,7 @@ impl Registrar {
     }
 
     /// Reads this node's registrations from the Consul agent. The next [`Self::sync`] restores those that Consul lost,
-    /// and removes those that an earlier agent process left.
+    /// and removes those that an earlier nomadd process left.
     pub async fn refresh(&mut self) -> Result<(), ConsulError> {
         let get = |path| self.consul.send(self.consul.request(Method::GET, path));
         let services: BTreeMap<String, wire::Service> = parse_body(&get("agent/services").await?)?;

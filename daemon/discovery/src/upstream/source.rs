@@ -1,4 +1,7 @@
-//! Watches keys of the cache with Consul's blocking queries. A name of the form `NAME@DC` queries another datacenter.
+//! Feeds the agent's watch cache from an external Consul, with blocking queries. A `DataKey` names what to watch, such
+//! as a service or a KV entry; those that Consul does not hold go to the fallback source.
+//!
+//! A name of the form `NAME@DC` queries another datacenter.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

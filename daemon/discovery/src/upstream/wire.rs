@@ -1,4 +1,4 @@
-//! Consul's JSON, and its translation into the catalog's types. Pure.
+//! Consul's JSON, and its translation into nomadd's service catalog types. It does no I/O.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,7 @@
-//! Sharing, expiry, outages and limits of the cache, on a paused clock.
+//! Sharing, expiry, outages and limits of the agent's cache of watched services, on a paused clock.
+//!
+//! On-demand keys are those that DNS and HTTP callers request; task keys are those that the templates of Nomad tasks
+//! read.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

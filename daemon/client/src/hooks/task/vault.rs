@@ -9,7 +9,7 @@ mod session;
 use std::path::Path;
 
 use async_trait::async_trait;
-use nomadd_model::{Redacted, TaskEventKind, Vault as Block};
+use nomadd_model::{Redacted, TaskEventKind, Vault as VaultBlock};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::secrets::SecretWatch;
@@ -22,8 +22,7 @@ use crate::vault::{Lease, LeaseAction, VaultError};
 const PRIVATE_FILE: &str = "vault-token";
 const TOKEN_FILE: &str = "secrets/vault_token";
 
-struct VaultHook {
-    block: Block,
+struct VaultHook { block: VaultBlock,
     /// Absent if the node has no such cluster.
     session: Option<Session>,
     renewal: Option<BackgroundTask>,
@@ -32,8 +31,7 @@ struct VaultHook {
 /// The login of one task.
 #[derive(Clone)]
 struct Login {
-    task: TaskHandle,
-    block: Block,
+    task: TaskHandle, block: VaultBlock,
     session: Session,
 }
 
@@ -43,7 +41,7 @@ struct VaultToken {
     lease: Lease,
 }
 
-pub(super) fn hook(block: Option<&Block>, session: Option<Session>) -> Option<Box<dyn TaskHook>> {
+pub(super) fn hook(block: Option<&VaultBlock>, session: Option<Session>) -> Option<Box<dyn TaskHook>> {
     Some(Box::new(VaultHook { block: block?.clone(), session, renewal: None }))
 }
 

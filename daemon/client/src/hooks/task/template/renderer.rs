@@ -1,4 +1,5 @@
-//! Runs render passes in worker processes, which are started on demand and stopped when they are idle.
+//! Runs render passes in worker processes, which are started on demand and stopped when they are idle. A pass evaluates
+//! one template once, with the data that is available.
 //!
 //! A pass starts with a fast-pass permit. One that takes long exchanges it for a slow-pass permit, so that runaway
 //! templates delay mostly each other, and the number of workers stays small.

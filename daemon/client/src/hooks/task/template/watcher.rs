@@ -109,7 +109,7 @@ impl Watcher {
         }
     }
 
-    /// Continues for a process that an earlier agent started, without waiting for data.
+    /// Takes over the templates of a task that is still running from before an agent restart, without waiting for data.
     pub async fn adopt(&mut self) {
         self.phase = Phase::Watching;
         for index in 0..self.templates.len() {

@@ -1,7 +1,7 @@
 //! Keeps one secret of a task's templates current: renews its lease, and fetches it again before the lease expires.
 //!
-//! A secret that Vault generates is saved, so that the next agent continues its lease instead of giving the task a new
-//! one.
+//! A secret that Vault generates is saved, so that a restarted agent continues its lease instead of giving the task a
+//! new one.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::vault::{Lease, LeaseAction, Vault, VaultError};
 
 type LatestResponse = Option<Arc<str>>;
 
-/// The background task that keeps a secret current. It is cancelled when the last reader is dropped.
+/// The async task that keeps a secret current. It is cancelled when the last reader is dropped.
 pub(super) struct RenewerHandle {
     receiver: watch::Receiver<LatestResponse>,
     _task: BackgroundTask,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use nomadd_model::{Redacted, Vault as Block};
+use nomadd_model::{Redacted, Vault as VaultBlock};
 use nomadd_template::SecretQuery;
 use tokio::sync::watch;
 
@@ -22,14 +22,14 @@ struct Inner {
     renewers: Mutex<BTreeMap<SecretQuery, Weak<RenewerHandle>>>,
 }
 
-/// The name of the cluster that a block uses.
-pub(super) fn cluster_name(block: &Block) -> &str {
+/// The name of the cluster that a job's `vault` block uses.
+pub(super) fn cluster_name(block: &VaultBlock) -> &str {
     if block.cluster.is_empty() { "default" } else { &block.cluster }
 }
 
 impl Session {
     /// `None` if the node has no such cluster. `job_namespace` is the job's `vault_namespace`.
-    pub fn new(vaults: &[Vault], block: &Block, job_namespace: &str) -> Option<Self> {
+    pub fn new(vaults: &[Vault], block: &VaultBlock, job_namespace: &str) -> Option<Self> {
         let vault = vaults.iter().find(|vault| vault.config.name == cluster_name(block))?;
         let vault = vault.in_namespace(job_namespace).in_namespace(&block.namespace);
         Some(Self(Arc::new(Inner { vault, token: watch::Sender::default(), renewers: Mutex::default() })))
