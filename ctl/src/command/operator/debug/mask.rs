@@ -58,6 +58,11 @@ fn is_secret_name(name: &str) -> bool {
     SECRET_NAME_PARTS.iter().any(|part| name.contains(part))
 }
 
+/// Whether an argument is a flag such as `-password`, whose value is the next argument.
+fn is_secret_flag(argument: &str) -> bool {
+    argument.starts_with('-') && !argument.contains('=') && is_secret_name(argument)
+}
+
 /// Masks the secrets in a JSON value, and returns their number.
 pub(super) fn mask_json(value: &mut Value) -> usize {
     match value {
@@ -67,10 +72,9 @@ pub(super) fn mask_json(value: &mut Value) -> usize {
             let mut follows_secret_flag = false;
             for item in items {
                 // `-password` and its value may be two arguments.
-                let is_secret_flag =
-                    item.as_str().is_some_and(|arg| arg.starts_with('-') && !arg.contains('=') && is_secret_name(arg));
-                count += if follows_secret_flag && !is_secret_flag { mask_all_strings(item) } else { mask_json(item) };
-                follows_secret_flag = is_secret_flag;
+                let is_flag = item.as_str().is_some_and(is_secret_flag);
+                count += if follows_secret_flag && !is_flag { mask_all_strings(item) } else { mask_json(item) };
+                follows_secret_flag = is_flag;
             }
             count
         }
@@ -126,27 +130,37 @@ fn mask_in_place(text: &mut String) -> usize {
 
 /// Masks the secrets that patterns find in a text. Returns the new text and their number, or `None` if there are none.
 pub(super) fn mask_text(text: &str) -> Option<(String, usize)> {
-    if !text.contains('=')
-        && !text.contains('@')
-        && !text.contains("earer ")
-        && !TOKEN_PREFIXES.iter().any(|prefix| text.contains(prefix))
-    {
-        return None;
-    }
     let is_separator = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ';' | '&' | ',' | '?' | '<' | '>');
-    let (mut masked, mut count, mut follows_bearer) = (String::with_capacity(text.len()), 0, false);
-    for word in text.split_inclusive(is_separator) {
-        let end = word.len() - word.chars().next_back().filter(|c| is_separator(*c)).map_or(0, char::len_utf8);
-        let (word, separator) = word.split_at(end);
-        let replacement = match word.split_once('=') {
-            Some((name, value)) if !value.is_empty() && is_secret_name(name) => Some(format!("{name}={MASKED}")),
-            _ if follows_bearer && !word.is_empty() => Some(MASKED.to_owned()),
+    let (mut masked, mut count, mut is_next_secret) = (String::with_capacity(text.len()), 0, false);
+    let mut rest = text;
+    while !rest.is_empty() {
+        let (word, after_word) = rest.split_at(rest.find(is_separator).unwrap_or(rest.len()));
+        let (separator, after_separator) = after_word.split_at(after_word.chars().next().map_or(0, char::len_utf8));
+        rest = after_separator;
+        let is_quote = matches!(separator, "\"" | "'");
+        // A log escapes the quotes inside a quoted field.
+        let unescaped = if is_quote { word.trim_end_matches('\\') } else { word };
+        let secret_assignment = unescaped.split_once('=').filter(|(name, _)| is_secret_name(name));
+        let opens_quoted_secret = is_quote
+            && (is_next_secret && unescaped.is_empty() || secret_assignment.is_some_and(|(_, value)| value.is_empty()));
+        if opens_quoted_secret {
+            // The secret runs to the closing quote, or to the end of the line if there is none.
+            let length = rest.find(|c| c == '\n' || separator.starts_with(c)).unwrap_or(rest.len());
+            masked.extend([word, separator, if length > 0 { MASKED } else { "" }]);
+            count += usize::from(length > 0);
+            (rest, is_next_secret) = (&rest[length..], false);
+            continue;
+        }
+        let replacement = match secret_assignment {
+            Some((name, value)) if !value.is_empty() => Some(format!("{name}={MASKED}")),
+            _ if is_next_secret && !word.is_empty() && !is_secret_flag(word) => Some(MASKED.to_owned()),
             _ => mask_credentials(word).or_else(|| mask_token(word)),
         };
-        follows_bearer = if word.is_empty() { follows_bearer } else { word.eq_ignore_ascii_case("bearer") };
+        if !word.is_empty() {
+            is_next_secret = word.eq_ignore_ascii_case("bearer") || is_secret_flag(word);
+        }
         count += usize::from(replacement.is_some());
-        masked.push_str(replacement.as_deref().unwrap_or(word));
-        masked.push_str(separator);
+        masked.extend([replacement.as_deref().unwrap_or(word), separator]);
     }
     (count > 0).then_some((masked, count))
 }
@@ -225,6 +239,13 @@ mod tests {
         check("at me@example.org: node_id=1 index=2", "at me@example.org: node_id=1 index=2");
         check("login with eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln failed", "login with <masked> failed");
         check("auth=hvs.CAESIAaaaaaaaaaaaaaaaaaaaaaaaa", "auth=<masked>");
+        check("authorization: BEARER abc", "authorization: BEARER <masked>");
+        check("app -password s1 -v --api-key  s2", "app -password <masked> -v --api-key  <masked>");
+        check("app -password 's1 s2' -v", "app -password '<masked>' -v");
+        check(r#"DB_PASSWORD="s1 s2" TOKEN='' run"#, r#"DB_PASSWORD="<masked>" TOKEN='' run"#);
+        check(r#"cmd="TOKEN=\"s1\" run""#, r#"cmd="TOKEN=\"<masked>" run""#);
+        check("TOKEN=\"s1\nnext line", "TOKEN=\"<masked>\nnext line");
+        check(r#"args ["-password", "s1", "-v"]"#, r#"args ["-password", "<masked>", "-v"]"#);
         check("no secret here", "no secret here");
     }
 }
