@@ -1,7 +1,7 @@
 //! Port assignment on a node.
 //!
 //! Static ports go to the first address of their host network. Dynamic ports are drawn at random from the node's range.
-//! `apply` repeats the collision check when it commits the plan.
+//! The state machine repeats the collision check when it applies the plan.
 
 use std::collections::BTreeSet;
 
@@ -140,8 +140,8 @@ impl PortTable {
         }
     }
 
-    /// An address can have several aliases. A port that is used or reserved under one is unavailable under all, as
-    /// `apply` counts it.
+    /// An address can have several aliases (host network names). A port that is used or reserved under one is
+    /// unavailable under all, as in the state machine's collision check.
     fn is_free(&self, address: &Address, port: i64) -> bool {
         let is_reserved = |ranges: &[(i64, i64)]| ranges.iter().any(|(low, high)| (*low..=*high).contains(&port));
         let mut aliases = self.addresses.iter().filter(|other| other.ip == address.ip);

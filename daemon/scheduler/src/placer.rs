@@ -1,8 +1,8 @@
 //! The placer: selects a node for each allocation of a group, and tracks the resources that the plan uses and frees.
 //!
-//! One `Placer` serves an evaluation. It borrows the fleet and restores it when dropped. One `PlacementRun` serves a
-//! group: it holds the ranked feasible nodes, the allocation counts, and the reason that each other node is excluded. A
-//! row is a node's index in the fleet.
+//! One `Placer` serves an evaluation. It borrows the fleet (the scheduler's cached table of nodes; a row is a node's
+//! index in it) and restores it when dropped. One `PlacementRun` serves a group: it holds the ranked feasible nodes,
+//! the allocation counts, and the reason that each other node is excluded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub struct Placer<'a> {
     pub fleet: &'a mut Fleet,
     /// Counts of the nodes that the job can use.
     pub ready_nodes: ReadyNodes,
-    /// Ids and random choices.
+    /// The source of IDs and random choices.
     pub random: Random,
     job: &'a Job,
     algorithm: Algorithm,
@@ -85,7 +85,7 @@ impl<'a> Placer<'a> {
         }
         let configuration = state.scheduler_configuration();
         let pool_algorithm =
-            feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool_algorithm| &**pool_algorithm));
+            feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool| &**pool));
         let algorithm_name = pool_algorithm
             .map_or_else(|| configuration.scheduler_algorithm.clone(), |algorithm_name| algorithm_name.to_string());
         let mut live_rows: BTreeMap<SharedStr, BTreeMap<AllocationId, u32>> = BTreeMap::new();
@@ -188,7 +188,8 @@ impl<'a> Placer<'a> {
         }))
     }
 
-    /// Ports, cores and devices for one allocation on a row.
+    /// Assigns ports, cores and devices for one allocation on a row's node, and holds them for this plan. The error is
+    /// the exhausted dimension.
     pub fn offer(&mut self, ask: &Ask<'_>, row: u32) -> Result<Option<Arc<AllocatedResources>>, String> {
         if !ask.needs_assignment() {
             return Ok(None);
@@ -202,7 +203,7 @@ impl<'a> Placer<'a> {
         Ok(Some(resources))
     }
 
-    /// Reverts an offer.
+    /// Releases resources that `offer` assigned.
     pub fn withdraw_offer(&mut self, row: u32, resources: &Arc<AllocatedResources>) {
         if let Some(planned) = self.planned_resources.get_mut(&row) {
             planned.retain(|other| !Arc::ptr_eq(other, resources));

@@ -1,6 +1,7 @@
 //! Preemption: selects allocations of lower-priority jobs to evict so that a placement fits.
 //!
-//! Both schedulers try it when no node has capacity, for the job types that the scheduler configuration enables.
+//! The generic and system schedulers try it when no node has capacity, for the job types that the scheduler
+//! configuration enables. A row is a node's index in the fleet, the scheduler's cached table of nodes.
 
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! The scheduler for system and sysbatch jobs: one allocation of each group on every feasible node.
 //!
 //! It shares feasibility, scoring, updates and preemption with the generic scheduler. Each node is considered on its
-//! own, so there is no ranking.
+//! own, so there is no ranking. A row is a node's index in the fleet, the scheduler's cached table of nodes. The
+//! dependency gate withholds the placements of groups whose `depends_on` is not met.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -246,8 +247,8 @@ impl NodePartition {
             ClientStatus::Unknown if is_expired(cx, &allocation, lost_after) => {
                 self.stops.push((allocation, reason::LOST, Some(ClientStatus::Lost)));
             }
-            // This includes an allocation that was suspended by a host shutdown, which must become lost if the host
-            // never returns.
+            // This includes an allocation that a host shutdown stopped until the reboot, which must become lost if the
+            // host never returns.
             ClientStatus::Running | ClientStatus::Pending => {
                 self.desired.disconnect += 1;
                 self.retained.insert(allocation.node_id, allocation.clone());

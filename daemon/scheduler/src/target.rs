@@ -1,6 +1,7 @@
 //! Targets of constraints, affinities and spreads: `${attr.kernel.name}`, `${meta.rack}`, or a literal.
 //!
-//! Parsed once per evaluation, resolved per class or per node. Called by feasibility, ranking and `why`.
+//! Parsed once per evaluation, resolved per computed node class or per node. Used by feasibility, ranking and `nomadctl
+//! job why`.
 
 use nomadd_model::Node;
 

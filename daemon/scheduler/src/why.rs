@@ -1,6 +1,8 @@
 //! Explains why a job's allocations are not placed or not running, and suggests remedies, for `nomadctl job why`.
 //!
-//! This is a pure function of the state. It uses the same feasibility checks and resource arithmetic as placement.
+//! This is a pure function of the state. It uses the same feasibility checks and resource arithmetic as placement, and
+//! the same table of nodes (`Fleet`, one row per node). A job's dependency gates are the states of its `depends_on`
+//! blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,7 +104,7 @@ fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
     })
 }
 
-/// One group's share of the job's allocations and evaluations.
+/// One group's allocations, and whether its placement is blocked.
 #[derive(Clone, Copy)]
 struct GroupStatus<'a> {
     allocations: &'a [Arc<Allocation>],
@@ -154,7 +156,7 @@ fn explain_group(
     };
     let missing = desired.saturating_sub(counted);
     let outdated = desired.min(counted).saturating_sub(counted - old);
-    // Failed allocations keep their slots. Their own explanations, below, cover rescheduling.
+    // Failed allocations still count towards the group's count. Their own explanations, below, cover rescheduling.
     let failed = allocations.iter().filter(|allocation| is_failed_and_unreplaced(allocation)).count().min(missing);
     // A system job does not count the nodes that it cannot use, but those that only need an upgrade are worth naming.
     let awaits_upgrade = |node: &Arc<Node>| {

@@ -1,8 +1,8 @@
-//! Measures the placements per second of a whole server. Jobs are registered, evaluated, planned and committed to a log
-//! on disk; the nodes exist only in the state.
+//! Measures the placements per second of a whole server. Jobs are registered, evaluated, planned and committed to a
+//! Raft log on disk; the nodes exist only in the state.
 //!
 //! Run `cargo bench -p nomadd-server --bench server -- [JOBS COUNT NODES]`. Without arguments it runs 20 × 1,000 and
-//! 500 × 1,000 on 5,000 nodes. It prints one line of JSON per load.
+//! 500 × 1,000 on 5,000 nodes. It prints one line of JSON per workload.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark may panic")]
 

@@ -1,7 +1,8 @@
 //! ACL objects and their writes. The HTTP layer authorises callers, and [`Server::resolve_token`] identifies them.
 //!
-//! The leader validates each write against the state under one lock, so `apply` only stores. Policies, roles, auth
-//! methods, binding rules and global tokens are written in the authoritative region and replicated to the others.
+//! The leader validates each write against the state under one lock, so the state machine only stores it. Policies,
+//! roles, auth methods, binding rules and global tokens are written in the authoritative region and replicated to the
+//! others.
 
 mod auth_methods;
 mod binding_rules;

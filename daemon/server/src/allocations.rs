@@ -54,8 +54,8 @@ pub async fn stop(
     Ok((index, AllocStopResponse { eval_id }))
 }
 
-/// The value of `force_stop`, which bounds an allocation's poststop tasks. It stays unset while a server of an earlier release could
-/// not apply it.
+/// The value of `force_stop`, which makes the client stop poststop tasks too, after their `kill_timeout`. It stays
+/// unset while a server of an earlier release could not apply it.
 pub(crate) fn force_stop_flag(state: &State) -> Option<bool> {
     (state.command_set() >= CommandSet::SECOND).then_some(true)
 }

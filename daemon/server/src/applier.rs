@@ -1,8 +1,9 @@
 //! The plan applier: commits the plans of all workers in batches, with several batches in flight.
 //!
-//! `apply` rechecks every plan against the state at its log position and keeps only what is still valid, so no node is
-//! overcommitted across a leader change. A plan that is already known to be stale is dropped here, to save a log entry.
-//! Preempted jobs get their evaluations in the same entry. A plan that is too large for one entry is split (`split`).
+//! The state machine rechecks every plan against the state at its log position and keeps only what is still valid, so
+//! no node is overcommitted across a leader change. A plan that is already known to be stale is dropped here, to save a
+//! log entry. Preempted jobs get their evaluations in the same entry. A plan's weight is its estimated size in KiB; a
+//! plan that is too large for one entry is split (`split`).
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,7 @@ impl BatchWriter for PlanWriter {
         1 + placements + item.plan.stops.len() + item.plan.in_place.len()
     }
 
-    /// Rejects a plan for an outdated job version, which `apply` would drop entirely.
+    /// Rejects a plan for an outdated job version, which the state machine would drop entirely.
     fn reject_early(&mut self, item: &Submission) -> Option<PlanResult> {
         let (plan, state) = (&item.plan, self.raft.state());
         let job = state.job(&plan.namespace, &plan.job_id)?;

@@ -1,7 +1,7 @@
 //! Autopilot's decisions: which servers the leader adds, promotes to voter and removes.
 //!
 //! This module is pure. Its inputs are the gossip membership, the Raft configuration, replication health and the time.
-//! `cluster` runs the loop around it.
+//! The `cluster` module runs the loop around it.
 
 use std::collections::BTreeMap;
 

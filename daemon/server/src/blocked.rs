@@ -1,7 +1,7 @@
 //! Blocked evaluations: those that could not place all allocations and wait for a relevant node change.
 //!
-//! This is a pure state machine, driven by `queue`. It remembers recent node changes, so that an evaluation which was
-//! being processed during a change does not miss it.
+//! This is a pure state machine, driven by the `queue` module. It remembers recent node changes, so that an evaluation
+//! which was being processed during a change does not miss it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! The broker also handles delayed evaluations, redelivery with backoff up to a limit, and cancellation of superseded
 //! evaluations.
 //!
-//! This is a pure state machine, driven by `queue`. It keeps nothing across a leader change.
+//! This is a pure state machine, driven by the `queue` module. It keeps nothing across a leader change.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

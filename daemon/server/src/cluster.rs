@@ -189,7 +189,8 @@ impl Cluster {
                 entry.gossip_status = Some(gossip_status);
             }
         }
-        // Use this server's own name and address, because gossip may show a clone with the same ID.
+        // Use this server's own name and address, because gossip may show another server with the same ID (a copied
+        // data directory).
         if let Some(local) = statuses.get_mut(&server.raft().id()) {
             let config = server.config();
             let name = format!("{}.{}", config.name, config.region);
@@ -440,7 +441,7 @@ impl Cluster {
     }
 
     /// Finds another server with this server's ID. A single-server leader requests no votes, so only gossip reveals the
-    /// clone.
+    /// duplicate.
     async fn find_duplicate(&self) -> Option<GossipServer> {
         let server = &self.0.server;
         let (local_id, config) = (server.raft().id(), server.config());

@@ -65,7 +65,8 @@ pub async fn fail(
     set_status(server, id, DeploymentStatus::Failed, "Deployment marked as failed", evaluation, rollback).await
 }
 
-/// Promotes the canaries of some groups, or of all. Apply checks their health, so either every group is promoted or none is.
+/// Promotes the canaries of some groups, or of all. The state machine checks their health, so either every group is
+/// promoted or none is.
 pub async fn promote(
     server: &Server,
     _caller: &Caller,

@@ -1,5 +1,5 @@
-//! Job endpoints: register, validate, stop, evaluate, and mark or tag versions. Plan, revert, scale, dispatch and
-//! periodic launches have their own files.
+//! Job endpoints: register, validate, stop, evaluate, and mark versions stable or tag them. Plan, revert, scale,
+//! dispatch and periodic launches have their own files.
 //!
 //! Each write returns its Raft index with the response. The HTTP layer serves lists and reads from the state.
 

@@ -1,4 +1,6 @@
 //! Placement metrics: node scores, the reasons that nodes were excluded, and class eligibility for blocked evaluations.
+//!
+//! A row is a node's index in the fleet, the scheduler's cached table of nodes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,7 @@ use crate::rank::binpack;
 const TOP_SCORES: usize = 5;
 
 impl PlacementRun<'_, '_> {
-    /// The scores of a row before the placement is charged to it.
+    /// The scores of a row before the placement is added to its usage.
     pub fn score_breakdown(&self, placer: &Placer<'_>, row: u32, penalized_rows: &[u32]) -> NodeScoreMeta {
         let mut scores = BTreeMap::new();
         let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {

@@ -1,5 +1,7 @@
-//! The status of each node during a run: candidate, or excluded for a reason. Counts are updated incrementally, so
-//! metrics are exact and cheap to read.
+//! The status of each node while one group is placed: candidate, or excluded for a reason. Counts are updated
+//! incrementally, so metrics are exact and cheap to read.
+//!
+//! A row is a node's index in the fleet, the scheduler's cached table of nodes.
 
 use crate::fleet::Fleet;
 

@@ -1,7 +1,8 @@
 //! Places the allocations of one group: ranks the feasible nodes and records why the others are excluded.
 //!
-//! A spread tuple is the ID of a node's combination of spread attribute values. A parked row is excluded only until a
-//! later stop or placement may make it a candidate again.
+//! A row is a node's index in the fleet, the scheduler's cached table of nodes. A spread tuple is the ID of a node's
+//! combination of spread attribute values. A parked row is excluded only until a later stop or placement may make it a
+//! candidate again.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub struct PlacementRun<'a, 'b> {
     pub(super) affinity: Vec<f64>,
     pub(super) group_count: Vec<u32>,
     job_count: Vec<u32>,
-    /// The part of the spread budget that the pending choice uses.
+    /// How much score the pending choice gives up for a better spread.
     spread_cost: SpreadCost,
     properties: PropertyCounts,
     property_parked: Vec<u32>,
@@ -61,7 +62,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             volume_needs: None,
         };
         run.count_live(placer);
-        // Reserved cores take a different share of each node.
+        // Reserved cores amount to different MHz on each node, so their scores are not cached.
         let mut score_cache = (ask.cores == 0).then(|| placer.fleet.take_score_cache(placer.algorithm, ask.amount));
         run.find_candidates(placer, &mut score_cache);
         if let Some(score_cache) = score_cache {
@@ -464,7 +465,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         crate::rank::index::mean(entry.sum - 1.0, score_count, self.index.spreads.boost(tuple))
     }
 
-    /// Commits a choice: charges the node, counts the allocation and rescores the node.
+    /// Commits a choice: adds it to the node's usage, counts the allocation and rescores the node.
     pub fn commit(&mut self, placer: &mut Placer<'_>, choice: &NodeChoice) {
         let row = choice.row;
         self.index.spend(self.spread_cost);

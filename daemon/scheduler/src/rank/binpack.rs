@@ -14,7 +14,7 @@ pub struct ResourceAmount {
 }
 
 impl ResourceAmount {
-    /// The CPU, memory and disk of a footprint.
+    /// The CPU, memory and disk of a footprint (the total resources of an allocation).
     pub const fn from_footprint(footprint: &ResourceFootprint) -> Self {
         Self { cpu: footprint.cpu_shares, memory: footprint.memory_mb, disk: footprint.disk_mb }
     }
@@ -75,7 +75,8 @@ pub fn fit_score(algorithm: Algorithm, used: ResourceAmount, capacity: ResourceA
     }
 }
 
-/// The `job-anti-affinity` score, which applies only if there are collisions.
+/// The `job-anti-affinity` score, which applies only if there are collisions (allocations of the same group on the
+/// node).
 #[inline]
 pub fn anti_affinity(collisions: u32, count: i64) -> f64 {
     -(f64::from(collisions) + 1.0) / count.max(1) as f64

@@ -26,7 +26,7 @@ pub struct Entry {
     key: u64,
     /// The sum of scores.
     pub sum: f64,
-    /// The node's row.
+    /// The node's index in the fleet, the scheduler's cached table of nodes.
     pub row: u32,
     generation: u32,
     bucket: u32,

@@ -1,5 +1,5 @@
-//! The `allocation-spread` score, which measures how far an attribute value is below its target. The formulas are
-//! Nomad's.
+//! The `allocation-spread` score (the boost), which measures how far an attribute value is below its target. The
+//! formulas are Nomad's.
 //!
 //! Nodes with the same values for all spread attributes form a tuple. A tuple's score changes only when a count does.
 
@@ -90,7 +90,7 @@ impl Spreads {
         self.blocks.is_empty()
     }
 
-    /// Whether nodes of one class may be in different tuples.
+    /// Whether nodes of one computed class may be in different tuples.
     pub fn is_unique(&self) -> bool {
         self.blocks.iter().any(|block| block.target.is_unique())
     }

@@ -53,7 +53,8 @@ impl Roles {
 }
 
 impl Baseline {
-    /// The newest earlier version among the regular allocations. They pin it, so it can be placed even when it is no longer tracked.
+    /// The newest earlier version among the regular allocations. The state keeps a version while allocations refer to
+    /// it, so it can be placed even after it has left the job's version history.
     pub fn from_allocations(cx: &ReconcileContext<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
         let earlier = regular.iter().filter(|allocation| is_of_earlier_version(cx, allocation));
         let newest = earlier.max_by_key(|allocation| (allocation.job_version, allocation.deployment_id))?;

@@ -66,7 +66,7 @@ pub fn is_healthy(allocation: &Allocation) -> bool {
     allocation.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true))
 }
 
-/// Whether an allocation is doing its work, as far as the servers know.
+/// Whether an allocation is running and healthy, or may still be because its status is unknown.
 pub fn is_serving(allocation: &Allocation) -> bool {
     match allocation.client_status {
         ClientStatus::Running => is_healthy(allocation),
@@ -178,8 +178,8 @@ impl Classes {
         // If no replacement may run alongside it, a pending allocation that inherits a disk must be assumed to start
         // while disconnected.
         let may_start = !rules.replace && allocation.previous_allocation.is_some();
-        // An allocation that was suspended by a host shutdown, or is waiting to restart, resumes on its node like a
-        // running one.
+        // An allocation that a host shutdown stopped, or that is waiting to restart, resumes on its node like a running
+        // one.
         let resumes = status == ClientStatus::Pending && (allocation.has_run() || may_start);
         let status = if resumes { ClientStatus::Running } else { status };
         if node_status == Some(NodeStatus::Disconnected) {

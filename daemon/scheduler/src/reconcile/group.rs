@@ -1,6 +1,7 @@
 //! Reconciles one group.
 //!
-//! The steps run in Nomad's order, because the counts that `job plan` prints depend on it.
+//! The steps run in Nomad's order, because the counts that `job plan` prints depend on it. The update budget is the
+//! number of allocations that `max_parallel` still allows to be replaced now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

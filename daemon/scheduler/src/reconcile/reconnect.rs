@@ -9,8 +9,8 @@ use crate::reconcile::classify::{has_completed, is_healthy, is_serving, is_termi
 use crate::reconcile::{AllocationSet, GroupResult, ReconcileContext, deployment, reason};
 
 /// Keeps treating allocations as unknown while their node is still disconnected. A client's update can arrive before
-/// its heartbeat, and a flapping node is held back. The replacement stays until the node is ready, and only then is one
-/// of the two chosen.
+/// its heartbeat, and a flapping node is not marked ready at once. The replacement stays until the node is ready, and
+/// only then is one of the two chosen.
 pub fn keep_unknown_until_node_ready(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) {
     for allocation in allocations {
         let has_reported = matches!(allocation.client_status, ClientStatus::Running | ClientStatus::Pending);

@@ -1,4 +1,6 @@
 //! Explains a lack of CPU, memory, disk or cores, and whether stopping other work could help.
+//!
+//! `Fleet` is the scheduler's table of nodes; a row holds one node's capacity and usage.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Explains the `depends_on` blocks that hold a group back.
+//! Explains the `depends_on` blocks that keep a group from being placed. `DependencyGates` holds the state of each
+//! block.
 
 use nomadd_model::{DependencyState, DependencyStatus, Job, TaskGroup};
 use nomadd_state::{DependencyGates, State};

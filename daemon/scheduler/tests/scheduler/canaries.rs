@@ -238,10 +238,10 @@ proptest! {
     #[test]
     fn promoted_version_has_unique_names_after_random_events(steps in vec((0..13_u8, 0..12_usize, 0..4_u8), 1..25)) {
         let (mut fixture, mut count, mut version) = (cluster_with_canaries(3, 1), 3, 0);
-        for (kind, pick, skip) in steps {
+        for (kind, pick, evaluate_unless_zero) in steps {
             apply_random_event(&mut fixture, kind, pick, &mut count, &mut version);
             // Sometimes the next event comes before the scheduler has run.
-            if skip > 0 {
+            if evaluate_unless_zero > 0 {
                 fixture.evaluate("web");
             }
             fixture.allocations("web").iter().filter(|alloc| alloc.desired_status.is_terminal()).for_each(|alloc| fixture.report_killed(alloc.id));

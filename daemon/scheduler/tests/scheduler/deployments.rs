@@ -179,7 +179,7 @@ fn update_stops_no_allocation_while_a_host_shuts_down() {
     fixture.evaluate("web");
     assert_eq!(desired_status_of(&fixture, first.id), DesiredStatus::Stop);
 
-    // An allocation of the new version was suspended by a host shutdown.
+    // An allocation of the new version was suspended (stopped until the reboot) by a host shutdown.
     let updated = fixture.live_allocations("web")[0].clone();
     fixture.set_health(updated.id, true);
     fixture.set_node_status(updated.node_id, NodeStatus::Initializing);

@@ -232,14 +232,14 @@ fn without_replace_an_early_report_is_marked_unknown_once_per_disconnect() {
             fixture.set_node_status(original.node_id, status);
             fixture.evaluate("db");
             let client_status = fixture.state.allocation(original.id).unwrap().client_status;
-            assert_eq!(client_status, ClientStatus::Unknown, "{status}, loss {disconnect}");
+            assert_eq!(client_status, ClientStatus::Unknown, "{status}, disconnect {disconnect}");
             fixture.set_client_status(original.id, ClientStatus::Running);
             assert!(
                 fixture.evaluate("db").plan.is_none(),
-                "{status}, loss {disconnect}: it is not marked unknown again"
+                "{status}, disconnect {disconnect}: it is not marked unknown again"
             );
             fixture.set_node_status(original.node_id, NodeStatus::Ready);
-            assert!(fixture.evaluate("db").plan.is_none(), "{status}, loss {disconnect}");
+            assert!(fixture.evaluate("db").plan.is_none(), "{status}, disconnect {disconnect}");
         }
     }
 }

@@ -13,7 +13,7 @@ fn in_pool(mut job: Job, pool: &str) -> Job {
     job
 }
 
-/// Three nodes in the pool "wide" and three in "default"; the cluster packs and has no oversubscription.
+/// Three nodes in the pool "wide" and three in "default"; the cluster uses `binpack` and has no oversubscription.
 fn two_pools(scheduler: Option<NodePoolSchedulerConfiguration>) -> Fixture {
     let mut fixture = Fixture::new();
     let config = SchedulerConfiguration { scheduler_algorithm: "binpack".into(), ..SchedulerConfiguration::default() };

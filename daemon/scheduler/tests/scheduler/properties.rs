@@ -203,7 +203,7 @@ fn evaluate_and_check(fixture: &mut Fixture, id: &str, trigger: Trigger) {
     let repeated = Scheduler::default().process(&fixture.state, &evaluation, &context);
     assert_eq!(fresh.plan, repeated.plan, "the same seed gave a different plan");
     let outcome = fixture.dry_run(&evaluation);
-    assert_eq!(fresh.plan, outcome.plan, "a cached fleet gave a different plan");
+    assert_eq!(fresh.plan, outcome.plan, "a scheduler with cached node data gave a different plan");
     assert_eq!(fresh.evaluation, outcome.evaluation);
     fixture.apply_outcome(&outcome);
     check_no_overcommit(fixture);

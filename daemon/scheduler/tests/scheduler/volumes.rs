@@ -1,4 +1,7 @@
 //! Placement by node features, CSI volumes and dynamic host volumes, and how `job why` explains each wait.
+//!
+//! Node features are the capabilities that a client's release advertises. A command set is a numbered group of Raft
+//! commands, which a cluster enables once all servers support it; an upgraded cluster has set 2.
 
 use std::sync::Arc;
 

@@ -79,7 +79,7 @@ fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> En
 }
 
 /// Finds an auth method. One that issues global tokens is served by the authoritative region from the first request on,
-/// because a code works only once.
+/// because an OIDC authorization code works only once.
 fn find_auth_method(
     server: &Server,
     name: &str,

@@ -47,7 +47,7 @@ pub(crate) async fn serve(
 async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sender<Vec<u8>>) {
     let watcher = server.watch(TABLES.map(WatchKey::Table));
     let mut last_sent = None;
-    // A partitioned server ends the stream, so that the subscriber moves to one that sees revocations.
+    // A partitioned server ends the stream, so that the subscriber moves to one that sees deleted tokens and policies.
     while server.resolve_token(&request.token).management && server.raft().has_leader() {
         let replica = replica(&server.state());
         if last_sent.as_ref() != Some(&replica) {
@@ -115,8 +115,8 @@ fn replica(state: &State) -> AclReplica {
     }
 }
 
-/// The commands that make a state equal to a replica. Revocations come first, and a policy precedes the objects that
-/// link to it.
+/// The commands that make a state equal to a replica (the authoritative region's global ACL objects). Deletions come
+/// first, and a policy precedes the objects that link to it.
 fn diff_commands(state: &State, remote: &AclReplica) -> Vec<Command> {
     let local = replica(state);
     let mut deleted = AclDelete::default();

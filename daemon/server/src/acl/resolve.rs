@@ -1,7 +1,7 @@
-//! Resolves a secret to its grant. The secret is a token's secret ID, a workload identity, a node's credential, or
-//! empty.
+//! Resolves a secret to its grant: the policies and identity of its holder. The secret is a token's secret ID, a
+//! workload identity, a node's credential, or empty.
 //!
-//! Resolving takes a few lookups in this server's state, so there is no cache that could miss a revocation. Compiled
+//! Resolving takes a few lookups in this server's state, so there is no cache that could miss a deleted token. Compiled
 //! rules are cached by the versions of their policies.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,8 @@ pub(crate) fn grant_for_workload(state: &State, allocation: AllocationId, task: 
     }
 }
 
-/// A child job uses its parent's ID, because its own is not known when policies are written.
+/// The workload (namespace, job, group and task) that policies are attached to. A child job uses its parent's ID,
+/// because its own is not known when policies are written.
 pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Option<Workload> {
     let job = state.job_for_allocation(allocation)?;
     Some(Workload {

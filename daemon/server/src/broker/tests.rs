@@ -1,4 +1,4 @@
-//! Tests of the broker.
+//! Tests of the evaluation broker.
 
 use super::*;
 
@@ -171,7 +171,7 @@ fn a_nacked_evaluation_is_redelivered_and_fails_at_the_delivery_limit() {
     enqueue(&mut broker, evaluation(2, "a", 50), 0);
     let (_, token) = dequeue(&mut broker, 0).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(0)).unwrap(), []);
-    assert_eq!(dequeue(&mut broker, 0), None, "it keeps the job's slot during the backoff");
+    assert_eq!(dequeue(&mut broker, 0), None, "it stays the job's current evaluation during the backoff");
     assert_eq!(broker.tick(clocks(1)), [Action::Wake]);
     let (_, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(1)).unwrap(), []);

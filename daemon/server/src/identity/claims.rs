@@ -88,7 +88,7 @@ pub(super) fn for_task(
         .flat_map(|namespace| &namespace.optional_extra_claims)
         .filter(|(key, _)| requested_claims.contains(key));
     let vault_identity = vault.and_then(|vault| config.identity.vaults.get(vault_cluster(vault)));
-    // Later entries win, so a job's choice cannot replace what an operator requires.
+    // Later entries win, so the optional claims that a job requests cannot replace those that an operator requires.
     let templates = optional_claims
         .chain(namespace.into_iter().flat_map(|namespace| &namespace.required_extra_claims))
         .chain(vault_identity.into_iter().flat_map(|identity| &identity.extra_claims));
