@@ -1,4 +1,5 @@
-//! Selects the supervisor: the configured one, or else systemd where available and the direct one elsewhere.
+//! Selects the supervisor, which starts and monitors task processes. It is the configured one, or else systemd where
+//! available. Elsewhere it is the direct supervisor, which spawns processes and manages cgroups itself.
 
 use std::sync::Arc;
 

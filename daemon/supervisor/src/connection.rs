@@ -1,8 +1,9 @@
-//! The agent's connection to one executor: sends requests, receives responses and publishes the task's exit.
+//! The agent's connection to one executor (a task's monitor process): sends requests, receives responses and publishes
+//! the task's exit. Each message is a `Record`, a list of keys and values.
 //!
-//! Each executor has one async task, which sleeps until the socket or a request wakes it. If the socket closes without
-//! an exit report, the executor has died. The task's cgroups are then killed from here, and the task counts as exited
-//! once no process remains.
+//! Each connection is served by one Tokio task, which sleeps until the socket or a request wakes it. If the socket
+//! closes without an exit report, the executor has died. The task's cgroups are then killed from here, and the task
+//! counts as exited once no process remains.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -145,7 +146,8 @@ impl Connection {
         }
     }
 
-    /// Handles a socket that closed without an exit report: reads the exit file, or else treats the executor as dead.
+    /// Handles a socket that closed without an exit report: reads the report from the state directory, or else treats
+    /// the executor as dead.
     async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
         let recorded = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
@@ -212,7 +214,7 @@ pub fn exit_status(report: ExitReport) -> ExitStatus {
     }
 }
 
-/// Reads the exit file, if it exists.
+/// Reads the file in which the executor stores its exit report, if it exists.
 pub fn read_exit(state_directory: &Path) -> io::Result<Option<ExitReport>> {
     read_record(&state_directory.join(EXIT_FILE), ExitReport::from_record)
 }

@@ -1,5 +1,5 @@
-//! Container specifications for drivers, and the state file from which a restarted agent finds a running task's
-//! namespaces.
+//! Container specifications for drivers, and the state file from which a restarted agent finds a running task's Linux
+//! namespaces. The file holds one `Record`, a list of keys and values.
 
 use std::ffi::OsString;
 use std::fs;
@@ -18,7 +18,7 @@ pub use nomadd_executor::seccomp;
 
 use crate::spec::ProcessSpec;
 
-/// The AppArmor profile for containers that the packages install.
+/// The default AppArmor profile for containers. nomadd's distribution packages install it.
 pub const DEFAULT_APPARMOR_PROFILE: &str = "nomadd-default";
 
 const RECORD_KIND: &str = "container";

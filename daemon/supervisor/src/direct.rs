@@ -1,5 +1,5 @@
-//! The direct supervisor, which manages cgroups itself. It starts one executor per task and adopts those of an earlier
-//! agent.
+//! The direct supervisor, which runs tasks without systemd and manages cgroups itself. It starts one executor (a
+//! monitor process) per task and adopts those of an earlier agent.
 //!
 //! The executor is a small separate binary instead of a re-exec of nomadd. Before `main`, a 42 MB Rust program costs
 //! 1.42 MB and 1.2 ms, because its relocations dirty that many pages. The executor costs 0.17 MB and 0.4 ms, half of it

@@ -1,5 +1,6 @@
 //! `alloc exec`: runs a command in a running task. A new helper process joins the task's cgroups and executes the
-//! command, so no process relays its streams and the agent never forks.
+//! command, so no process relays its streams and the agent never forks. The helper is another instance of
+//! `nomadd-executor`, the program that monitors each task.
 
 mod session;
 
@@ -99,9 +100,9 @@ enum CallerStreams {
 pub(crate) struct TargetTask {
     /// The cgroups that the command joins.
     pub cgroups: Vec<PathBuf>,
-    /// Its process.
+    /// The PID and start time of its main process.
     pub start_report: StartReport,
-    /// Its executor's directory.
+    /// The state directory of the task's monitor process.
     pub state_directory: PathBuf,
 }
 
@@ -123,7 +124,7 @@ pub(crate) async fn start(
 ) -> Result<ExecSession, ExecError> {
     let (session_tx, session_rx) = oneshot::channel();
     let pool = pool.clone();
-    // This task always reaps the helper, even if the start is cancelled or the session is dropped.
+    // This Tokio task always reaps the helper, even if the start is cancelled or the session is dropped.
     runtime.tasks.spawn(TaskKind::Request, async move {
         let spawned = pool.run(move || spawn_helper(&helper, task, &request)).await;
         let SpawnedHelper { helper_pid, command_pid, streams } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {

@@ -1,8 +1,8 @@
-//! Executor handling shared by both supervisors: the specification, the start handshake, task handles, and adoption
-//! from state directories.
+//! Manages executors, the monitor processes of tasks: their specification, the start handshake, task handles, and
+//! adoption from state directories after an agent restart.
 //!
-//! `direct` spawns executors itself and `systemd` starts them as units. Everything else is here, so either supervisor
-//! can adopt the other's tasks.
+//! There are two supervisors: `direct` spawns executors itself and `systemd` starts them as units. Everything else is
+//! here, so either supervisor can adopt the other's tasks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -56,9 +56,9 @@ pub struct ExecutorManager {
     rlimits: Vec<Rlimit>,
     /// The clock, random source and async task registry.
     pub runtime: Runtime,
-    /// A pool separate from the runtime's, so that starts do not wait for the scheduler.
+    /// Threads for blocking work. They are separate from the runtime's, so that starts do not wait for the scheduler.
     pub pool: Pool,
-    /// A separate pool for exec sessions, so that one blocked on an unresponsive directory does not delay task starts.
+    /// Separate threads for exec sessions, so that one blocked on an unresponsive directory does not delay task starts.
     exec_pool: Pool,
 }
 
@@ -90,7 +90,7 @@ pub enum ProbeResult {
 }
 
 impl ExecutorManager {
-    /// Finds the executor.
+    /// Finds the executor, and warns if the launcher (the helper program that creates containers) is missing.
     pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
         let executor = locate::find_executor(config.executor.as_deref()).map_err(SetupError::NoExecutor)?;
         if let Err(searched) = locate::find_launcher(&executor) {
@@ -421,7 +421,7 @@ impl ExecutorManager {
     }
 }
 
-/// Returns the executor's `argv[0]`. For a container, the name makes it seal its binary first.
+/// Returns the executor's `argv[0]`. For a container, the name makes it first re-execute itself from a read-only mount.
 pub fn executor_name(spec: &ProcessSpec) -> &'static str {
     if spec.container.is_some() { SEALED_NAME } else { "nomadd-executor" }
 }

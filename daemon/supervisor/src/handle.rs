@@ -1,5 +1,5 @@
-//! The handle of a task with an executor. Signals and stops use the executor's socket; statistics and exec sessions do
-//! not.
+//! The handle of a task with an executor (its monitor process). Signals and stops use the executor's socket, where each
+//! message is a `Record` of keys and values; statistics and exec sessions do not.
 
 use std::fs;
 use std::io;

@@ -23,7 +23,8 @@ const JOURNALCTL: &str = "journalctl";
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The fields read from each entry.
 const FIELDS: &str = "--output-fields=MESSAGE,PRIORITY,NOMAD_ALLOC_ID,NOMAD_TASK,_COMM";
-/// The size limit of an entry, in bytes of JSON. The executor's entries have at most 48 KiB of text.
+/// The size limit of an entry, in bytes of JSON. Entries from the executor (the monitor process that copies a task's
+/// output) have at most 48 KiB of text.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// The number of bytes reported from the program's standard error.
 const MAX_STDERR_BYTES: u64 = 400;
@@ -208,7 +209,8 @@ impl Lines {
     }
 }
 
-/// Converts an entry to a line. Returns `None` for systemd's own messages about the task's unit.
+/// Converts an entry to a line. Returns `None` for systemd's own messages about the task's unit. If the entry reports
+/// lines that were not copied to the journal, `missing` is their number.
 fn parse_entry(entry: &[u8]) -> Option<JournalLine> {
     let fields: Map<String, Value> = serde_json::from_slice(entry).ok()?;
     let field = |name: &str| fields.get(name).map(field_text).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! Runs and monitors task processes: the per-task executor, cgroups, signals, exit status, resource usage, adoption
-//! after an agent restart, and exec sessions.
+//! Runs and monitors task processes: the executor (one monitor process per task), cgroups, signals, exit status,
+//! resource usage, adoption after an agent restart, and exec sessions. Containers are created by a helper program, the
+//! launcher.
 //!
 //! The crate knows nothing about jobs or drivers. It takes a `ProcessSpec`, built by `driver` and passed by `client`,
 //! and returns a `Handle`. `direct` manages cgroups itself, and `systemd` runs tasks as units.

@@ -1,5 +1,5 @@
-//! Locates the helper binaries: the executor at the configured path or in this binary's directory, and the launcher in
-//! the executor's directory.
+//! Locates the helper binaries. The executor, which monitors a task, is at the configured path or in this binary's
+//! directory. The launcher, which creates containers, is in the executor's directory.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};

@@ -1,5 +1,5 @@
-//! Re-exports the executor's log file naming, listing and rotation, so that the client and the mock driver need not
-//! depend on the executor.
+//! Re-exports log file naming, listing and rotation from the executor (the monitor process that writes a task's logs),
+//! so that the client and the mock driver need not depend on its crate.
 
 pub use nomadd_executor::logs::{
     LogFile, LogLoss, Rotation, Stream, Writer, file_name, list, parse_dropped_lines, parse_index,

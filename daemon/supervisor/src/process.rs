@@ -1,5 +1,6 @@
-//! The crate's main interface: the supervisor trait and the handle of a running task. Real, mock and simulated tasks
-//! share the handle, so the client treats them alike.
+//! The crate's main interface: the supervisor trait and the handle of a running task. Each real task has a monitor
+//! process, its executor, which outlives the agent. Mock tasks and those of simulation tests share the handle, so the
+//! client treats them alike.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -185,7 +186,7 @@ pub trait Process: Send + Sync {
     fn started_at(&self) -> Time;
     /// Returns the main process's ID, if there is a real process.
     fn pid(&self) -> Option<i32>;
-    /// Returns a receiver for the task's conditions. They never change for a task without an executor.
+    /// Returns a receiver for the task's warnings. They never change for a task without an executor.
     fn warnings(&self) -> watch::Receiver<TaskWarnings>;
     /// Kills it if it runs, and removes its cgroups and state directory.
     async fn destroy(&self);
@@ -279,7 +280,7 @@ impl Handle {
         self.0.pid()
     }
 
-    /// Returns a receiver for the task's conditions.
+    /// Returns a receiver for the task's warnings.
     pub fn warnings(&self) -> watch::Receiver<TaskWarnings> {
         self.0.warnings()
     }

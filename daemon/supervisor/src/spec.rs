@@ -1,5 +1,5 @@
-//! The specification of a task's process, limits and logs, as a driver builds it. It uses Nomad's units, and names are
-//! not yet resolved.
+//! The specification of a task's process, limits and logs, as a driver builds it. It uses Nomad's units, and user and
+//! program names are not yet resolved.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -126,7 +126,8 @@ pub struct ProcessSpec {
     pub umask: u32,
     /// The network namespace for a task without a container, or `None` for the host's.
     pub network: Option<PathBuf>,
-    /// The executor's directory for this task, created with mode 0700; no two running tasks share one.
+    /// The directory of the task's executor (its monitor process), created with mode 0700; no two running tasks share
+    /// one.
     pub state_directory: PathBuf,
     /// The signal number for a stop without the agent, as at host shutdown.
     pub kill_signal: i32,

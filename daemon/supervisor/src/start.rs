@@ -1,4 +1,4 @@
-//! Task start errors, built from the failed step and errno in the executor's report.
+//! Task start errors, built from the failed step and errno that the executor (the task's monitor process) reports.
 
 use std::io;
 use std::path::PathBuf;
@@ -100,7 +100,7 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    /// The launcher was not found at any of these paths.
+    /// The launcher, the helper program that creates containers, was not found at any of these paths.
     #[error("{}", nomadd_runtime::helper_binary::not_found_message(nomadd_executor::LAUNCHER_NAME, .0))]
     NoLauncher(Vec<PathBuf>),
     /// The launcher could not be started, or died.

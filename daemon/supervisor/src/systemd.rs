@@ -1,6 +1,7 @@
-//! The systemd supervisor. Each task is a transient service whose main process is the executor, in one slice per
-//! allocation. systemd creates the cgroups and writes the limits, and the executor works as under `direct`. The agent
-//! talks to the executor directly, so a running task needs neither D-Bus nor the agent.
+//! The systemd supervisor. Each task is a transient service, in one slice per allocation. The service's main process is
+//! the executor, which starts and monitors the task. systemd creates the cgroups and writes the limits, and the
+//! executor otherwise works as it does without systemd. The agent talks to the executor directly, so a running task
+//! needs neither D-Bus nor the agent.
 //!
 //! D-Bus is only used to start units, to set the weight of an existing slice, and to list and kill leftover units. A
 //! task's exit status is in the executor's files.

@@ -34,7 +34,7 @@ pub struct Usage {
     pub swap: u64,
     /// All memory that counts against the limit, in bytes.
     pub usage: u64,
-    /// The peak of `usage`, in bytes.
+    /// The peak of the memory that counts against the limit, in bytes.
     pub max_usage: u64,
     /// Kernel memory, in bytes.
     pub kernel: u64,
@@ -94,7 +94,8 @@ pub enum StatsError {
 /// Samples a task's usage from a few small files. `pid` is the task's main process.
 pub fn read(cgroups: &[PathBuf], pid: i32, sampled_at: Instant) -> Usage {
     let mut usage = Usage::zero(sampled_at);
-    // Prefer the task's own cgroup. The unit's also includes the executor and the log files' page cache.
+    // Prefer the task's own cgroup. That of its systemd unit also includes the executor (the task's monitor process)
+    // and the log files' page cache.
     for cgroup in cgroups {
         read_cpu(&mut usage, cgroup);
         read_memory(&mut usage, cgroup);

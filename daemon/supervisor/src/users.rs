@@ -1,4 +1,5 @@
-//! Looks up the host's users and groups. The agent resolves them, so that the executor needs no name service.
+//! Looks up the host's users and groups. The agent resolves them, so that the executor (a task's monitor process) needs
+//! no name service.
 
 use std::ffi::OsString;
 use std::io;

@@ -69,7 +69,7 @@ pub enum SourceError {
          s3::https://HOST/BUCKET/KEY"
     )]
     Malformed,
-    /// No getter supports the scheme.
+    /// No getter (download method) supports the scheme.
     #[error("download not supported for scheme '{scheme}'; {advice}")]
     Scheme {
         /// The scheme or the forced getter.

@@ -47,11 +47,11 @@ pub const ALL: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-/// Returns the canonical names of capabilities. Names are case-insensitive, `CAP_` is optional, and `all` means every
-/// capability.
+/// Returns the kernel's names of capabilities, such as `CAP_CHOWN`. The input is case-insensitive, `CAP_` is optional,
+/// and `all` means every capability.
 ///
 /// # Errors
-/// For an unknown name, returns the part of the error message that follows the key's name.
+/// For an unknown name, returns the part of the error message that follows the configuration key's name.
 pub fn parse(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
     let mut capabilities = BTreeSet::new();
     for name in names.iter().filter(|name| !name.is_empty()) {

@@ -1,4 +1,4 @@
-//! The keys of the container driver, in the forms of Nomad's docker and podman drivers.
+//! The `config` keys of the container driver, in the forms of Nomad's docker and podman drivers.
 
 pub mod image;
 pub mod keys;
@@ -15,7 +15,7 @@ use crate::schema::{ConfigError, ConfigReader};
 /// The names of the driver.
 pub const DRIVER_NAMES: [&str; 3] = ["docker", "oci", "podman"];
 
-/// Checks a task's configuration as it was written, and returns warnings.
+/// Checks a task's configuration before interpolation, and returns warnings.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ConfigError> {
     let config = ConfigReader::as_written(driver, &keys::KEYS, config)?;
     options::check(&config)?;

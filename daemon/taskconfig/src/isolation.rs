@@ -54,7 +54,8 @@ const COMMON_KEYS: [Key; 8] = [
     key("seccomp", ValueKind::Str),
 ];
 
-/// Concatenates a driver's own keys with the shared ones.
+/// Concatenates a driver's own keys, the isolation keys and the resource limit keys. `DRIVER` is the length of the
+/// first list, `COMBINED` of the first two, and `ALL` of all three.
 const fn concat_keys<const DRIVER: usize, const COMBINED: usize, const ALL: usize>(
     driver_keys: [Key; DRIVER],
 ) -> [Key; ALL] {
@@ -120,8 +121,8 @@ pub fn work_dir(config: &ConfigReader<'_>) -> Result<PathBuf, ConfigError> {
     }
 }
 
-/// Returns whether a path is absolute, below `/`, and free of `..` and NUL. NUL separates the fields of a mount sent to
-/// the executor, so it would let a target override the mount's source.
+/// Returns whether a path is absolute, below `/`, and free of `..` and NUL. NUL separates the fields of a mount in the
+/// message to the task's monitor process, so it would let a target override the mount's source.
 pub fn is_normal_absolute(path: &Path) -> bool {
     let mut parts = path.components();
     parts.next() == Some(Component::RootDir)

@@ -50,7 +50,8 @@ const RLIMITS: [&str; 16] = [
     "rttime",
 ];
 
-/// Concatenates a driver's keys with the resource keys.
+/// Concatenates a driver's keys with the resource keys. `DRIVER` is the number of the driver's keys, and `ALL` the
+/// total.
 pub const fn concat_keys<const DRIVER: usize, const ALL: usize>(driver_keys: [Key; DRIVER]) -> [Key; ALL] {
     assert!(ALL == DRIVER + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut combined = [COMMON_KEYS[0]; ALL];

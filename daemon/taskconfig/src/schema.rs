@@ -117,7 +117,7 @@ impl<'a> ConfigReader<'a> {
         Self::new(driver, keys, config, Phase::Interpolated)
     }
 
-    /// Like [`Self::interpolated`], before interpolation. Strings that need interpolation match any type and read as absent.
+    /// Like [`Self::interpolated`], but strings that need interpolation match any type and read as absent.
     pub fn as_written(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::AsWritten)
     }
@@ -231,7 +231,7 @@ impl<'a> ConfigReader<'a> {
     /// Returns a reader for each nested block. `keys` must be the block's keys in the schema.
     pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<ConfigReader<'a>>, ConfigError> {
         let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
-        // Skip a block with any unresolved value, because its meaning depends on all its keys.
+        // Skip a block in which any value needs interpolation, because its meaning depends on all its keys.
         let resolved = entries.filter(|block| block.is_object() && !self.is_unresolved(block));
         resolved.map(|block| ConfigReader::new(&self.driver, keys, block, self.phase)).collect()
     }

@@ -1,4 +1,5 @@
-//! The functions that read the cluster, the environment and files. Both engines call them.
+//! The template functions that read the cluster, the environment and files. Both template engines, Go and tera, call
+//! them.
 
 mod consul;
 mod kv;

@@ -59,7 +59,8 @@ impl TemplateError {
         Self { kind, position: Some(Position::from_offset(text, offset)), message: message.into() }
     }
 
-    /// Appends a hint if an action on the line of a syntax error contains an invisible or typographic character.
+    /// Appends a hint if an action (`{{ … }}`) on the line of a syntax error contains an invisible or typographic
+    /// character.
     pub(crate) fn with_lookalike_hint(mut self, text: &str, left_delim: &str, right_delim: &str) -> Self {
         let position = self.position.filter(|_| self.kind == ErrorKind::Syntax);
         let line = position.and_then(|position| text.lines().nth(position.line.saturating_sub(1))).unwrap_or_default();

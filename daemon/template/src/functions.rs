@@ -98,7 +98,7 @@ pub(crate) fn closest_name(name: &str) -> Option<&'static str> {
     prefixed.or_else(|| nomadd_text::nearest(name, FUNCTIONS_BY_NAME.keys().copied()))
 }
 
-/// Calls a method of a record, if it has one of that name.
+/// Calls a method of a record (a Go struct value), if it has one of that name.
 pub(crate) fn call_method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
     time::call_method(receiver, name, call).or_else(|| sprig::call_method(receiver, name, call))
 }

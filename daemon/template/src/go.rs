@@ -1,7 +1,7 @@
 //! Go's template syntax.
 //!
-//! gotmpl parses the text and formats numbers. Its own values have no records, methods, typed maps or binary strings, all of
-//! which templates for Nomad rely on, so its syntax tree is evaluated here.
+//! The gotmpl crate parses the text and formats numbers. Its own values have no structs, methods, typed maps or binary
+//! strings, all of which templates for Nomad rely on, so its syntax tree is evaluated here.
 
 mod blocks;
 mod eval;

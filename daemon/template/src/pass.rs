@@ -1,4 +1,5 @@
-//! The state of one render pass: its inputs, and the dependencies that the template read.
+//! The state of one render pass: its inputs, and the dependencies that the template read. A pass is one attempt to
+//! render a template with the data fetched so far.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +16,7 @@ pub(crate) struct RenderPass {
     pub request: Request,
     pub sockaddr: Option<SockaddrFn>,
     inputs: Inputs,
-    /// tera requires its functions to be `Sync`.
+    /// Behind a mutex, because the tera template engine requires its functions to be `Sync`.
     dependencies: Mutex<Dependencies>,
 }
 

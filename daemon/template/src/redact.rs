@@ -1,4 +1,4 @@
-//! Removes the values of variables from error messages, which end up in task events.
+//! Removes secrets, such as the values of Nomad variables, from template error messages, which end up in task events.
 
 const REDACTED: &str = "[redacted]";
 /// The minimum length of a secret that is redacted outside quotes. A shorter one would match inside ordinary words, and

@@ -1,4 +1,4 @@
-//! The inputs and outputs of a render pass.
+//! The inputs and outputs of a render pass: one attempt to render a template with the data fetched so far.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Engine {
         }
     }
 
-    /// Whether a template has no actions, so that it is its own output.
+    /// Whether a template has no actions (`{{ … }}`) or tags, so that it is its own output.
     pub fn is_plain_text(self, text: &str, left_delim: &str) -> bool {
         let has_tags = self == Self::Tera && (text.contains("{%") || text.contains("{#"));
         !has_tags && !text.contains(if left_delim.is_empty() { "{{" } else { left_delim })
@@ -65,7 +65,7 @@ pub struct Request {
     pub namespace: String,
     /// The region of the cluster.
     pub region: String,
-    /// The ID of the node that `node` describes by default.
+    /// The ID of the local node, which `{{ node }}` describes by default.
     pub node: String,
     /// Whether the task has a Vault token.
     pub has_vault: bool,

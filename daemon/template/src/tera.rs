@@ -1,4 +1,5 @@
-//! tera's syntax over the same data functions as Go's.
+//! Renders templates in the syntax of the tera crate, with the same data functions as Go templates. A `RenderPass` is
+//! one attempt to render with the data fetched so far.
 
 mod bindings;
 

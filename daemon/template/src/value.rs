@@ -19,7 +19,7 @@ pub(crate) enum Value {
     List(Rc<[Value]>),
     Map(Rc<Map>),
     Record(Rc<Record>),
-    /// The result of `scratch`, on which its methods are called.
+    /// The result of consul-template's `scratch` function, on which its methods are called.
     Scratch,
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum MapKind {
     Lists,
     /// Lists by an integer key.
     ListsByNumber,
-    /// The items of a variable, with the variable's record.
+    /// The items of a Nomad variable, with the variable's record.
     Items(Value),
 }
 

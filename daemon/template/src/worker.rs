@@ -50,7 +50,7 @@ pub fn decode_response(bytes: &[u8]) -> io::Result<RenderResult> {
 pub fn exceeded_limit(status: ExitStatus) -> Option<TemplateError> {
     let message = match Signal::from_named_raw(status.signal()?)? {
         Signal::XCPU => format!("the template takes more than {MAX_CPU_SECONDS} seconds of CPU time"),
-        // Rust aborts when an allocation fails or the stack overflows.
+        // Rust aborts when a memory allocation fails or the stack overflows.
         Signal::ABORT | Signal::SEGV => {
             format!("the template needs more than {} MiB of memory", MAX_MEMORY_BYTES >> 20)
         }
@@ -72,7 +72,7 @@ fn serve(sockaddr: SockaddrFn) -> io::Result<()> {
     // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc the score stays
     // unchanged.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
-    // A core dump would hold the values of variables.
+    // A core dump would hold the values of Nomad variables.
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
     set_soft_limit(Resource::Core, 0)?;
     set_soft_limit(Resource::Data, MAX_MEMORY_BYTES + STACK_BYTES as u64)?;

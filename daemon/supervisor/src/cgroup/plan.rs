@@ -62,7 +62,7 @@ pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Resu
     Ok(CgroupPlan { cgroups, targets })
 }
 
-/// Plans the cgroups that a job names. They must exist below the hierarchy roots.
+/// Plans the cgroups that a job specifies in place of the task's own. They must exist below the hierarchy roots.
 pub fn for_override(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Result<CgroupPlan, CgroupError> {
     let existing = |root: Option<&Path>, cgroup: &str| {
         let error = |reason| CgroupError::Override { cgroup: cgroup.to_owned(), reason };
@@ -106,14 +106,14 @@ pub fn check_cores(limits: &Limits) -> Result<(), CgroupError> {
     }
 }
 
-/// Returns the settings that systemd does not write to a unit's v1 cgroup. The executor writes them, because only it
-/// knows that cgroup's path.
+/// Returns the settings that systemd does not write to a unit's v1 cgroup. The task's executor (its monitor process)
+/// writes them, because only it knows that cgroup's path.
 pub fn extra_v1_settings(controller: Controller, limits: &Limits) -> Settings {
     match controller {
         // Repeat the memory limit, because the memory-plus-swap limit must be written after it.
         Controller::Memory => memory_v1(limits),
         Controller::Cpu => cpu_v1(limits),
-        // systemd sets no IOPS limits on v1, and no weights for some schedulers.
+        // systemd sets no IOPS limits on v1, and no weights for some I/O schedulers.
         Controller::Io => io_v1(limits),
         _ => Vec::new(),
     }

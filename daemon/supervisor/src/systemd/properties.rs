@@ -1,6 +1,6 @@
-//! Builds the properties of a task's transient unit: the executor's command line, limits, description and journal
-//! fields. The task's command, environment and user go to the executor over its connection instead, so that no secret
-//! appears in a unit, an argument or a file.
+//! Builds the properties of a task's transient unit: command line, limits, description and journal fields. The unit
+//! runs the executor, the process that starts and monitors the task. The task's command, environment and user go to the
+//! executor over its connection instead, so that no secret appears in a unit, an argument or a file.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::manager::ServiceManager;
 use crate::executor_manager;
 use crate::spec::{DiskLimit, DiskLimitKind, Labels, Limits, ProcessSpec, TaskHandleId, to_single_line};
 
-/// The time that systemd allows an executor beyond the kill timeout, to kill the task and write its exit file.
+/// The time that systemd allows an executor beyond the kill timeout, to kill the task and store its exit status.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// One property and its value.

@@ -1,4 +1,4 @@
-//! Adoption after an agent restart, and executors that die.
+//! Adoption of running tasks after an agent restart, and the death of a task's executor (its monitor process).
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Benchmarks, run on demand in release mode:
+//! Benchmarks of task starts, logging, and the memory of each task's monitor process (the executor). Run them on demand
+//! in release mode:
 //! `cargo test -p nomadd-supervisor --release --test real -- --ignored --nocapture bench`.
 //! They assert no timing, because it depends on the machine's load.
 
@@ -26,7 +27,7 @@ fn memory_kib(pid: i32) -> (f64, f64) {
     (field("Pss:"), field("Private_Dirty:"))
 }
 
-/// The same benchmark under systemd. Run it as root on a host booted with systemd.
+/// Benchmarks tasks that run as systemd units. Run it as root on a host booted with systemd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "prints figures, and needs a host booted with systemd"]
 async fn bench_units() {

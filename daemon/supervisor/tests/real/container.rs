@@ -1,4 +1,5 @@
-//! Tasks in containers. The root is a directory with the host's `/usr` bound into it, as for the exec driver.
+//! Tasks in containers. The root is a directory with the host's `/usr` bound into it, as for the exec driver. Each
+//! task's parent is its executor, a monitor process outside the container.
 
 mod confined;
 mod launcher;

@@ -1,4 +1,4 @@
-//! Resource limits apply to the task but not to the executor.
+//! Resource limits apply to the task but not to its executor (the process that monitors it).
 
 use std::fs;
 

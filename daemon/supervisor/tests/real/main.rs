@@ -1,4 +1,5 @@
-//! The supervisor with real processes: the executor's binary, this host's cgroups, shells as tasks.
+//! Tests the task supervisor with real processes: the per-task monitor (`nomadd-executor`), this host's cgroups, and
+//! shells as tasks.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "tests report failures by panicking")]
 

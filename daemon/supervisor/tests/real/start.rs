@@ -1,4 +1,5 @@
-//! Successful starts, and the error message for each kind of failed start.
+//! Successful task starts, and the error message for each kind of failed start. The executor in those messages is the
+//! process that starts and monitors the task.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Signals, stops and kills.
+//! Signals, stops and kills. They reach a task through its executor, the process that monitors it.
 
 use std::io::Write;
 use std::time::Duration;

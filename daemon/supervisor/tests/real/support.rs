@@ -20,7 +20,8 @@ use nomadd_supervisor::{
 /// A timeout that no passing test reaches.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Builds the executor and the launcher once, because cargo does not build other packages' binaries for tests.
+/// Builds the executor (a task's monitor process) and the launcher (which creates containers) once, because cargo does
+/// not build other packages' binaries for tests.
 pub fn executor_path() -> PathBuf {
     static EXECUTOR_PATH: OnceLock<PathBuf> = OnceLock::new();
     let build = || {

@@ -1,4 +1,5 @@
-//! Splits the source of an artifact into getter, URL, subdirectory and query, and expands its short forms.
+//! Splits the source of an artifact into getter (the download method), URL, subdirectory and query, and expands its
+//! short forms.
 
 use super::SourceError;
 

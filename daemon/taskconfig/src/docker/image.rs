@@ -1,4 +1,4 @@
-//! The keys that select a container's image and control its pull.
+//! The `config` keys that select a container's image and control its pull.
 
 use std::time::Duration;
 

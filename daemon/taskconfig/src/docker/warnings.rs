@@ -61,7 +61,7 @@ fn value_warnings(config: &ConfigReader<'_>) -> Vec<ConfigError> {
 fn block_warnings(config: &ConfigReader<'_>) -> Result<Vec<ConfigError>, ConfigError> {
     let mut warnings = Vec::new();
     let mut warn = |key: &str, reason: &str| warnings.push(config.error(key, reason));
-    // Admission warns about Docker's name for the same setting, `logging.config`.
+    // The server's job admission checks warn about Docker's name for the same setting, `logging.config`.
     if config.blocks("logging", &keys::LOGGING)?.iter().any(|logging| !logging.map("options").is_empty()) {
         warn("logging.options", "has no effect: the task's logs block sets the rotation");
     }

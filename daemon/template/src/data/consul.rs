@@ -1,7 +1,8 @@
-//! `service`, `services`, `node`, `nodes` and `datacenters`: the catalog of provider consul.
+//! The template functions `service`, `services`, `node`, `nodes` and `datacenters`, which read the catalog of services
+//! with `provider = "consul"`.
 //!
-//! The built-in catalog is region-wide, and `@dc` narrows a query to the nodes of that datacenter. With a real Consul,
-//! `@dc` becomes part of the subscription instead.
+//! nomadd's built-in catalog is region-wide, and `@dc` narrows a query to the nodes of that datacenter. With a real
+//! Consul, `@dc` instead becomes part of the name under which the agent subscribes to the data.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,4 +1,5 @@
-//! `key`, `keyExists`, `keyOrDefault`, `ls`, `safeLs`, `tree` and `safeTree`: the key-value store.
+//! The template functions `key`, `keyExists`, `keyOrDefault`, `ls`, `safeLs`, `tree` and `safeTree`, which read the
+//! Consul-compatible key-value store.
 
 use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, SharedStr};
 
@@ -15,7 +16,7 @@ pub(super) enum Depth {
     All,
 }
 
-/// Parses `path[?ns=x][@dc]` into the path and the name to subscribe to.
+/// Parses `path[?ns=x][@dc]` into the path and the name under which the agent subscribes to its changes.
 fn parse_query<'a>(call: &Call<'a>) -> CallResult<(&'a str, SharedStr)> {
     let (path, datacenter) = cut(call.str(0)?, '@');
     let (path, parameters) = cut(path, '?');

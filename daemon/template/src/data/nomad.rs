@@ -1,4 +1,5 @@
-//! `nomadService` and `nomadServices`: the services of provider nomad in the job's namespace, whatever their health.
+//! The template functions `nomadService` and `nomadServices`: the services with `provider = "nomad"` in the job's
+//! namespace, whatever their health.
 
 use nomadd_model::{DataKey, ServiceInstance, SharedStr};
 use sha2::{Digest as _, Sha256};
@@ -8,7 +9,8 @@ use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::Value;
 
-/// `nomadService [count "key"] "[tag.]name[@region]"`.
+/// `nomadService [count "key"] "[tag.]name[@region]"`. With a count, it selects that many instances by rendezvous
+/// hashing on the key.
 pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (selection, query) = match call.arguments.len() {
         1 => (None, call.str(0)?),

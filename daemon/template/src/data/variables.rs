@@ -1,4 +1,5 @@
-//! `nomadVar`, `nomadVarExists`, `nomadVarList` and `nomadVarListSafe`.
+//! The template functions that read Nomad variables: `nomadVar`, `nomadVarExists`, `nomadVarList` and
+//! `nomadVarListSafe`.
 
 use nomadd_model::{DataKey, SharedStr, VariableMetadata};
 
@@ -11,7 +12,7 @@ use crate::value::{MapKind, Value};
 struct Query {
     path: SharedStr,
     namespace: SharedStr,
-    /// The query with its defaults, as Nomad shows it.
+    /// `path@namespace.region` with the defaults filled in, as Nomad shows it.
     canonical: String,
 }
 

@@ -1,4 +1,5 @@
-//! `secret`, `secrets` and `pkiCert`: Vault's responses, which the caller fetches with the task's own token.
+//! The template functions `secret`, `secrets` and `pkiCert`. They read Vault's responses, which the agent fetches with
+//! the task's own token.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! `printf`. gotmpl formats each scalar; lists, records and `%v` are resolved here first.
+//! The template function `printf`. The gotmpl crate formats each scalar; lists, records (Go structs) and `%v` are
+//! resolved here first.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,5 @@
-//! Times and durations: `timestamp`, sprig's functions, and Go's layouts. All times are in UTC.
+//! Template functions for times and durations: `timestamp`, those of the sprig library, and Go's time layouts. All
+//! times are in UTC.
 
 use jiff::fmt::strtime;
 use jiff::tz::{Offset, TimeZone};

@@ -1,7 +1,8 @@
-//! Checks that blocks are balanced before gotmpl sees the text.
+//! Checks that the blocks of a Go template are balanced before the gotmpl crate parses the text. An action is one `{{ …
+//! }}`.
 //!
-//! gotmpl accepts an unclosed block, drops everything after a stray `end`, recurses once for each `else if` without a limit, and
-//! copies the body of every `block`.
+//! gotmpl accepts an unclosed block, drops everything after a stray `end`, recurses once for each `else if` without a
+//! limit, and copies the body of every `block`.
 
 use crate::error::{ErrorKind, TemplateError};
 use crate::limits::MAX_ACTION_BYTES;

@@ -1,4 +1,6 @@
-//! Evaluates the syntax tree of a Go template.
+//! Evaluates the syntax tree of a Go template. As in Go, `dot` is the current value, `{{ . }}`. `scratch` is
+//! consul-template's temporary key-value store, and a `RenderPass` is one attempt to render with the data fetched so
+//! far.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Resolves `.Name` on each kind of value, as a field, key or method.
+//! Resolves `.Name` in a Go template on each kind of value, as a field, key or method.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(super) fn select(receiver: &Value, name: &str, pass: &RenderPass, arguments:
     }
 }
 
-/// The methods of a variable's items, which shadow items of the same name.
+/// The methods of a Nomad variable's items, which shadow items of the same name.
 fn items_method(map: &Map, name: &str) -> Option<Value> {
     let MapKind::Items(parent) = &map.kind else { return None };
     let items = map.entries();
@@ -53,7 +53,7 @@ fn items_method(map: &Map, name: &str) -> Option<Value> {
     }
 }
 
-/// The methods of `scratch`, a store that lasts for one pass.
+/// The methods of consul-template's `scratch`, a key-value store that lasts for one rendering of the template.
 pub(super) fn scratch_method(
     store: &mut BTreeMap<String, Value>,
     name: &str,

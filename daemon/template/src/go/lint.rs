@@ -1,5 +1,5 @@
-//! Checks what Go rejects at parse time and gotmpl does not: unknown functions and variables, and `break` outside a
-//! loop.
+//! Checks what Go's `text/template` rejects at parse time and the gotmpl crate does not: unknown functions and
+//! variables, and `break` outside a loop.
 
 use std::collections::HashMap;
 

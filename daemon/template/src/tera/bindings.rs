@@ -1,4 +1,4 @@
-//! The functions and filters of tera templates. Each maps named arguments to a function of the Go engine.
+//! The functions and filters of tera templates. Each maps named arguments to a function of the Go template engine.
 
 use std::sync::Arc;
 

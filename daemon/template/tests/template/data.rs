@@ -1,4 +1,4 @@
-//! Services and variables.
+//! Templates that read services and Nomad variables, in both engines (Go and tera).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Container confinement: no extra privileges, and no access to the host or to other tasks.
+//! Container confinement: no extra privileges, and no access to the host, to other tasks, or to the executor (the
+//! task's monitor process).
 
 use std::os::unix::fs::MetadataExt;
 
@@ -207,6 +208,6 @@ async fn a_container_cannot_write_to_the_binary_that_started_it() {
     assert!(is_exe_read_only(executor_pid(&host, "web")));
     with_timeout(handle.destroy()).await;
     let handle = host.start("plain", "sleep 1000").await;
-    assert!(!is_exe_read_only(executor_pid(&host, "plain")), "the executor of a host task is not sealed");
+    assert!(!is_exe_read_only(executor_pid(&host, "plain")), "without a container, the executor needs no read-only mount");
     with_timeout(handle.destroy()).await;
 }

@@ -1,4 +1,6 @@
-//! The launcher: cleanup after its failure or death, and guarantees that libcontainer must not break.
+//! Tests of the launcher, the helper program that creates containers: cleanup after its failure or death, and
+//! guarantees that libcontainer must not break. It is installed next to the executor, the program that monitors each
+//! task.
 
 use std::process::Command;
 use std::time::Duration;

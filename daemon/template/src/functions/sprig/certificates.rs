@@ -1,5 +1,5 @@
-//! sprig's key and certificate functions, as far as ring supports them: it signs with RSA keys but cannot generate
-//! them.
+//! The key and certificate functions of sprig, a Go template library, as far as the ring crate supports them: it signs
+//! with RSA keys but cannot generate them.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! sprig's lists and dictionaries. A `must` variant differs from the base function only in how Go reports its error.
+//! The list and dictionary functions of sprig, a Go template library. A `must` variant differs from the base function
+//! only in how Go reports its error.
 
 use crate::error::{CallResult, fail};
 use crate::functions::collections::{Conflict, merge_all};

@@ -1,4 +1,4 @@
-//! sprig's encodings, checksums and password hashes.
+//! The encoding, checksum and password hash functions of sprig, a Go template library.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! sprig's defaults, conditions and reflection.
+//! The default, condition and reflection functions of sprig, a Go template library.
 
 use crate::error::{CallError, CallResult};
 use crate::functions::{Call, Function, between, exact, variadic};

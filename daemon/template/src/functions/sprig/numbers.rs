@@ -1,4 +1,5 @@
-//! sprig's arithmetic. It converts its operands, and a non-numeric one counts as 0.
+//! The arithmetic functions of sprig, a Go template library. They convert their operands, and a non-numeric one counts
+//! as 0.
 
 use super::random_below;
 use crate::error::{CallResult, fail};

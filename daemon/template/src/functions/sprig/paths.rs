@@ -1,4 +1,5 @@
-//! sprig's path and URL functions. They are purely lexical and never access the file system.
+//! The path and URL functions of sprig, a Go template library. They are purely lexical and never access the file
+//! system.
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 

@@ -1,4 +1,4 @@
-//! sprig's string and regular expression functions.
+//! The string and regular expression functions of sprig, a Go template library.
 
 use super::random_below;
 use crate::error::{CallResult, fail};
@@ -129,7 +129,7 @@ fn is_connector(character: char) -> bool {
     matches!(character, '-' | '_') || character.is_whitespace()
 }
 
-/// Lowercases a text and joins its words with `connector`: with `_`, both `HTTPServer` and `httpServer` become
+/// Lowercases a text and joins its words with `separator`: with `_`, both `HTTPServer` and `httpServer` become
 /// `http_server`.
 fn separate_words(text: &str, connector: char) -> Value {
     let characters: Vec<char> = text.chars().collect();

@@ -1,4 +1,5 @@
-//! sprig's semantic versions. Its constraints differ from Cargo's, so each term is translated.
+//! The semantic version functions of sprig, a Go template library. Its constraints differ from Cargo's, so each term is
+//! translated.
 
 use semver::{Version, VersionReq};
 
