@@ -1,4 +1,6 @@
 //! The values that nodes subscribe to, and the watch keys that announce their changes.
+//!
+//! A `DataKey` names one such value. A `WatchKey` names a table or an object whose change wakes blocking queries.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -66,7 +68,8 @@ impl State {
         index.max(self.min_table_index()).max(1)
     }
 
-    /// The value of a data key, or `None` for variables, KV and grants, for which the server needs its keyring.
+    /// The value of a data key, or `None` for variables, KV and the permissions of tokens and workloads, for which the
+    /// server needs its keyring.
     pub fn data_value(&self, key: &DataKey) -> Option<DataValue> {
         let is_consul = |instance: &ServiceInstance| instance.provider == Provider::Consul;
         let all_nodes = || self.nodes().map(|node| catalog_node(node)).collect();
@@ -134,7 +137,7 @@ fn is_alive(node: &Node) -> bool {
     !matches!(node.status, NodeStatus::Down | NodeStatus::Disconnected)
 }
 
-/// A node as the catalog shows it.
+/// A node as the Consul-compatible catalog shows it.
 pub fn catalog_node(node: &Node) -> CatalogNode {
     let advertised = node.http_addr.parse::<SocketAddr>().ok().map(|address| address.ip());
     let address = match advertised.filter(|address| !address.is_unspecified()) {

@@ -1,8 +1,8 @@
 //! `depends_on`: evaluates conditions to decide which groups of a job may be placed.
 //!
-//! The scheduler reads these gates to hold back placements, and apply reads the same gates to unblock the job. Nothing
-//! here recurses, so a long chain of dependencies uses no stack: a failure propagates between jobs through each job's
-//! recorded failed groups.
+//! Each group has a gate, which is closed while one of its dependencies is not met. The scheduler reads the gates to
+//! hold back placements, and `State::apply` reads them to unblock the job. Nothing here recurses, so a long chain of
+//! dependencies uses no stack: a failure propagates between jobs through each job's recorded failed groups.
 
 mod graph;
 mod progress;
@@ -16,8 +16,7 @@ use progress::{Progress, Verdict};
 
 use crate::state::State;
 
-/// The state of one job's dependencies at one moment. Each group has a gate, which is closed while a dependency is not
-/// met.
+/// The state of one job's dependencies at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DependencyGates {
     /// Every `depends_on` block: those of the job, then those of its groups.
@@ -47,7 +46,7 @@ pub fn has_dependencies(job: &Job) -> bool {
 /// Evaluates dependencies, and reads the allocations of each job only once.
 pub(crate) struct Evaluator<'a> {
     state: &'a State,
-    /// By namespace and job, then by group.
+    /// The counts of placed, running, healthy and complete instances, by namespace and job, then by group.
     progress: BTreeMap<(SharedStr, SharedStr), BTreeMap<SharedStr, Progress>>,
 }
 

@@ -1,5 +1,5 @@
-//! Events for the event stream: a kind, a subject, and the object after the change. The JSON is produced when an event
-//! is read.
+//! Events for the event stream: a kind, a subject (which object changed), and the object after the change. The JSON is
+//! produced when an event is read.
 
 mod acl;
 

@@ -1,8 +1,8 @@
 //! The replicated state: tables, the commands that change them, and their snapshots.
 //!
 //! This crate uses no clock, randomness or I/O beyond the `Read` or `Write` that it is given. `State::apply` is the
-//! only writer, and is deterministic and total. `raft` calls it with committed entries; `scheduler` and `server` read
-//! clones of `State`.
+//! only writer; it is deterministic and returns a response for every command. `raft` calls it with committed entries;
+//! `scheduler` and `server` read clones of `State`.
 
 mod apply;
 mod claim;

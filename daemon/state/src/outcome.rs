@@ -1,4 +1,4 @@
-//! Predicates for an allocation's outcome, shared so that the scheduler and dependency conditions agree.
+//! Predicates for an allocation's outcome, shared so that the scheduler and `depends_on` conditions agree.
 
 use nomadd_model::{AllocState, Allocation, ClientStatus, DesiredStatus, TaskEventKind, TaskState, detail};
 

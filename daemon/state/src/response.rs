@@ -11,7 +11,7 @@ use crate::watch::WatchKey;
 pub struct ApplyResult {
     /// The response for the proposer.
     pub response: Response,
-    /// The watch keys that changed, possibly with duplicates.
+    /// The tables and objects that changed, as the keys that blocking queries watch, possibly with duplicates.
     pub changes: Vec<WatchKey>,
     /// The events for the event stream, in order.
     pub events: Vec<Event>,
@@ -75,7 +75,7 @@ pub enum Response {
 pub enum ChildOutcome {
     /// The child is new.
     Created,
-    /// The planned time or the idempotency token was used before.
+    /// The scheduled launch time or the idempotency token was used before.
     Duplicate,
     /// `prohibit_overlap` skipped the launch.
     Overlap,

@@ -18,7 +18,7 @@ api_struct! {
     }
 }
 
-/// A private key encrypted for one server, which only that server's keystore can decrypt. Its `Debug` omits the
+/// A private key encrypted for one server, with the key in that server's keystore file. Its `Debug` omits the
 /// ciphertext.
 #[derive(Clone, Default, PartialEq)]
 pub struct WrappedRootKey(WrappedRootKeyFields);

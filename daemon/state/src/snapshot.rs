@@ -28,7 +28,8 @@ use crate::key::NamespacedKey;
 use crate::table::services::ServiceKey;
 
 api_struct! {
-    /// The first frame.
+    /// The first frame. `index_offset` is how far state indexes are ahead of Raft log indexes, `rehearsal_note` is a
+    /// string that only upgrade tests write, and `second_set_index` is the index at which command set 2 was enabled.
     pub struct Header {
         pub kind: SharedStr = "Kind",
         pub index: u64 = "Index",
@@ -51,7 +52,8 @@ api_struct! {
         pub frames: u64 = "Frames",
     }
 
-    /// A node with the fields that the API does not expose.
+    /// A node with the fields that the API does not expose. `generation` is the index of the last change that affects
+    /// whether an allocation fits, and `update_sequence` numbers its newest batch of allocation updates.
     pub struct StoredNode {
         pub node: Arc<Node> = "Node",
         pub secret: SecretId = "Secret",
@@ -65,7 +67,9 @@ api_struct! {
         pub index: u64 = "Index",
     }
 
-    /// A job record. Its counts are recomputed from the frames that follow.
+    /// A job record. Its counts are recomputed from the frames that follow. `pinned` holds the versions that are kept
+    /// only because allocations refer to them, `tracked_versions` is the number of versions to retain, and
+    /// `has_history` says that the job has ever had an evaluation or allocation.
     pub struct StoredJob {
         pub key: NamespacedKey = "Key",
         pub record_id: u64 = "Number",
@@ -82,7 +86,8 @@ api_struct! {
         pub failed_groups: Vec<SharedStr> = "FailedGroups",
     }
 
-    /// An allocation of the preceding job. Shared parts are referenced by a 1-based position; 0 means none.
+    /// An allocation of the preceding job. Shared parts are referenced by a 1-based position; 0 means none. `released`
+    /// says that it holds no resources although it is not terminal.
     pub struct StoredAllocation {
         pub allocation: Allocation = "Allocation",
         pub resources: u64 = "Resources",

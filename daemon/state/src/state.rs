@@ -2,7 +2,8 @@
 //!
 //! Tables are persistent maps of shared values, described in `table/`. Only `apply/` and `snapshot/` write to them.
 //!
-//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`. `rehearsal_note` is a
+//! string that only tests of rolling upgrades write.
 
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;

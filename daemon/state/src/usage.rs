@@ -1,7 +1,8 @@
-//! Resource accounting: an allocation's footprint, a node's capacity and usage, and the fit check.
+//! Resource accounting: an allocation's footprint (the resources that it holds), a node's capacity and usage, and the
+//! fit check.
 //!
-//! The scheduler, the plan applier and `apply` share this arithmetic, so they cannot disagree. Usage is a running total
-//! per node; nothing here reads more than one node.
+//! The scheduler, the plan applier and `State::apply` share this arithmetic, so they cannot disagree. Usage is a
+//! running total per node; nothing here reads more than one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,6 +1,8 @@
-//! Checks the state's consistency by recomputing every index, count and total from the rows.
+//! Checks the state's consistency by recomputing every index, count and total from the stored objects.
 //!
-//! Property tests, the simulation and `doctor` use this. It is never called while serving requests.
+//! Tests use this, including the deterministic whole-cluster simulation. It is never called while serving requests. A
+//! pin counts the allocations that refer to a job version. A released allocation holds no resources although it is not
+//! terminal.
 
 mod workloads;
 

@@ -271,7 +271,8 @@ impl State {
     }
 }
 
-/// Gets or creates the plugin with an ID, and widens its indexes to cover one more of its nodes or jobs.
+/// Gets or creates the plugin with an ID. Its create index is the lowest, and its modify index the highest, of its
+/// nodes and jobs.
 fn plugin_entry<'a>(
     plugins: &'a mut BTreeMap<String, CSIPlugin>,
     id: &str,

@@ -1,4 +1,4 @@
-//! Watch keys: what an apply changed, in the form that blocking queries wait for.
+//! Watch keys: what applying a Raft command changed, in the form that blocking queries wait for.
 //!
 //! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
@@ -31,7 +31,7 @@ pub enum Table {
     NodePools,
     /// The scheduler configuration.
     SchedulerConfiguration,
-    /// Root keys, wrapped.
+    /// Root keys, whose private parts are encrypted.
     RootKeys,
     /// The cluster ID.
     Cluster,

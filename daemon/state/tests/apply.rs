@@ -255,8 +255,8 @@ fn stopped_allocation_holds_resources_until_terminal_or_replaced() {
     assert_eq!(cluster.used_cpu(), 0);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 1);
 
-    // A destructive update on a full node: the successor takes over the resources, and the client starts it once the
-    // first has stopped.
+    // A destructive update on a full node: the successor (the replacement) takes over the resources, and the client
+    // starts it once the first has stopped.
     let mut update = cluster.plan(&[(3, 900)]);
     update.stops = vec![stop(2)];
     update.placements[0].placements[0].previous = allocation_id(2);

@@ -1,4 +1,5 @@
-//! The registry's memory per service instance. This is a separate test binary because it replaces the allocator.
+//! The service registry's memory per service instance. This is a separate test binary because it replaces the
+//! allocator.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::Arc;

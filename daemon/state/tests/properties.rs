@@ -21,7 +21,8 @@ use nomadd_state::{
 };
 use proptest::prelude::*;
 
-/// An abstract operation, which is turned into a command against the current state.
+/// An abstract operation, which is turned into a command against the current state. Its small numbers select objects
+/// and statuses, and `enforce` is the job modify index to enforce.
 #[derive(Clone, Debug)]
 enum Operation {
     RegisterJob { job: u8, count: u8, enforce: Option<u8> },

@@ -260,8 +260,8 @@ fn create_parent(root: &Path, parent: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether a process is in one of this allocation's cgroups, whether systemd or the agent started its executor.
-/// Its environment and name are not reliable, because a process can overwrite them.
+/// Returns whether a process is in one of this allocation's cgroups, whether systemd or the agent started the executor
+/// (the per-task monitor process). Its environment and name are not reliable, because a process can overwrite them.
 pub fn is_in_allocation(pid: u32, allocation: &str) -> bool {
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     cgroups_match_allocation(&cgroups, allocation)

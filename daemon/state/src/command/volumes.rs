@@ -1,4 +1,5 @@
-//! Commands about CSI volumes, dynamic host volumes, and the claims on them.
+//! Raft commands about CSI volumes, dynamic host volumes, and the claims on them. A sticky claim binds a task group to
+//! the host volume that it was placed on.
 
 use nomadd_model::{AllocationId, CSIVolume, HostVolume, SharedStr, api_struct, string_enum};
 

@@ -1,4 +1,5 @@
-//! Counts the progress of a group's allocations, and evaluates dependency conditions against it.
+//! Counts how many of a group's allocations are placed, running, healthy or complete, and evaluates `depends_on`
+//! conditions against these counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,8 @@ pub(super) struct Progress {
     failed: usize,
 }
 
-/// The instances in each condition. A canary and the allocation of the same name are one instance.
+/// The instances in each condition. An instance is an allocation index, or a node for system jobs, so a canary and the
+/// allocation of the same name are one instance.
 #[derive(Default)]
 struct Instances {
     placed: BTreeSet<Instance>,

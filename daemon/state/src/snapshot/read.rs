@@ -1,4 +1,8 @@
 //! Reads a snapshot frame by frame, rebuilding indexes, counts and usage.
+//!
+//! A pin keeps a job version stored while allocations refer to it. A released allocation holds no resources although it
+//! is not terminal. A command set is a numbered group of Raft commands, and `rehearsal_note` is a string that only
+//! upgrade tests write.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -83,7 +87,7 @@ struct StateBuilder {
     /// All allocations so far. They are inserted together in key order, because inserting them one by one would miss
     /// the CPU cache every time.
     all_allocations: Vec<(AllocationId, Arc<Allocation>)>,
-    /// Each allocation's node, and its footprint if it still holds resources.
+    /// Each allocation's node, and its footprint (what it adds to the node's usage) if it still holds resources.
     node_allocations: Vec<(NodeId, AllocationId, Option<Arc<ResourceFootprint>>)>,
     resources: Vec<(Arc<AllocatedResources>, Arc<ResourceFootprint>)>,
     metrics: Vec<Arc<AllocationMetric>>,

@@ -28,8 +28,8 @@ pub(crate) enum FrameValue {
     Job(StoredJob),
     Resources(AllocatedResources),
     Metrics(AllocationMetric),
-    /// An allocation, the 1-based positions of its shared resources and metrics within its job, and whether it is
-    /// released.
+    /// An allocation, the 1-based positions of its shared resources and metrics within its job, and whether it has
+    /// released its resources although it is not terminal.
     Allocation(Arc<Allocation>, u64, u64, bool),
     Evaluation(Evaluation),
     Deployment(Deployment),

@@ -1,6 +1,8 @@
 //! Writes a snapshot frame by frame.
 //!
-//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
+//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`. A pin keeps a job
+//! version stored while allocations refer to it. A released allocation holds no resources although it is not terminal.
+//! `rehearsal_note` is a string that only upgrade tests write.
 
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -60,7 +60,7 @@ impl State {
             .filter(|_| found_parent.namespace == *namespace && found_parent.id == *parent && *found_token == *token)
     }
 
-    /// The time after which a job's next launch is due: its last planned launch, or the start of its schedule. `None`
+    /// The time after which a job's next launch is due: its last scheduled launch, or the start of its schedule. `None`
     /// if it has no active schedule.
     pub fn last_launch(&self, namespace: &str, id: &str) -> Option<Time> {
         active_schedule(self.job_record(namespace, id)?).map(|(_, time)| time)

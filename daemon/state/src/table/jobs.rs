@@ -1,7 +1,8 @@
 //! Jobs: one record per job ID, with versions, summary, submissions, scaling events and the counts that determine its
 //! status.
 //!
-//! A record outlives its job while allocations, evaluations or deployments refer to it.
+//! A record outlives its job while allocations, evaluations or deployments refer to it. The tracked versions are the
+//! newest ones, as many as Nomad's `job_tracked_versions`. A pin keeps any other version while allocations refer to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub struct JobRecord {
     pub(crate) tracked_versions: u64,
     /// The index of the last plan that changed its allocations. A plan from an earlier snapshot is stale.
     pub(crate) last_plan_index: u64,
-    /// The last planned time of a periodic job that was launched or skipped, or the start of its schedule.
+    /// The last scheduled time of a periodic job that was launched or skipped, or the start of its schedule.
     pub(crate) last_launch: Time,
     /// The groups of the current version that never ran because a dependency failed.
     pub(crate) failed_groups: Vec<SharedStr>,

@@ -1,6 +1,7 @@
-//! Service instances of both providers, by name and by allocation.
+//! Service instances of both providers (`nomad` and `consul`), by name and by allocation.
 //!
-//! The instances of a service differ in little more than their ID and address, so rows share everything else.
+//! Each instance is stored as a row. The instances of a service differ in little more than their ID and address, so
+//! their rows share everything else.
 
 use std::sync::Arc;
 
@@ -84,13 +85,14 @@ impl ServiceRow {
         &self.common.key
     }
 
-    /// The fields that it shares with other rows: name, provider, namespace, job, datacenter, tags and extras.
+    /// The fields that it shares with other rows: name, provider, namespace, job, datacenter, tags and `extras` (meta,
+    /// tagged addresses and weights).
     pub(crate) fn common(&self) -> &ServiceInstance {
         &self.common.instance
     }
 }
 
-/// The registry.
+/// The table of service instances, with its indexes.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct ServiceTable {
     /// Every name that has instances, with the index of its last change.

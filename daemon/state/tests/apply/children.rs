@@ -1,4 +1,4 @@
-//! Periodic launches and dispatches.
+//! Child jobs: periodic launches and dispatches.
 
 use nomadd_model::spec::ParameterizedJobConfig;
 

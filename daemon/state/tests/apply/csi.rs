@@ -1,4 +1,5 @@
-//! CSI volumes: one writer at a time, the order of a release, fencing, and deletion.
+//! CSI volumes: one writer at a time, the order in which a claim is released, fencing (the controller detaches the
+//! volume from an unreachable node), and deletion.
 
 use crate::*;
 

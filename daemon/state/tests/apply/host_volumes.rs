@@ -1,4 +1,6 @@
-//! Dynamic host volumes: their state, plan rejection, and sticky claims.
+//! Dynamic host volumes: their state, plan rejection, and sticky claims, which bind a task group to a volume.
+//!
+//! `CommandSetRaise` enables the second numbered group of Raft commands, which volumes need.
 
 use nomadd_model::spec::VolumeRequest;
 

@@ -1,4 +1,6 @@
 //! Jobs: their versions, status, summaries and deployments, and the namespaces that hold them.
+//!
+//! `CommandSetRaise` enables a newer numbered group of Raft commands.
 
 use crate::*;
 

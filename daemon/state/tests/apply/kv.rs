@@ -1,4 +1,4 @@
-//! The key-value store.
+//! The key-value store. `Reseal` re-encrypts values with another root key.
 
 use crate::*;
 

@@ -1,4 +1,5 @@
-//! Variables: check-and-set, locks, and the root keys that encrypt them.
+//! Variables: check-and-set, locks, and the root keys that encrypt them. `Reseal` re-encrypts variables with another
+//! root key.
 
 use crate::*;
 
@@ -82,7 +83,7 @@ fn a_lock_has_one_holder_and_rejects_other_writers() {
     assert_round_trip(&cluster.state);
     cluster.expect_accepted(release("first"));
     cluster.expect_accepted(acquire("second"));
-    // The first holder's expiry may arrive late.
+    // The release for the first holder's expired TTL may arrive late.
     cluster.expect_refused(release("first"));
     assert_eq!(items(&cluster), Some(sealed(1, 3)));
 }

@@ -1,7 +1,8 @@
 //! Operations on a task's cgroups: create, configure, join, kill, read usage and remove.
 //!
-//! The executor performs them for its task, and the supervisor cleans up after an executor that died. The supervisor
-//! chooses the hierarchies and values (`nomadd-supervisor`, `cgroup.rs`).
+//! The executor (the per-task monitor process) performs them for its task. The supervisor (the part of the agent that
+//! starts executors) cleans up after an executor that died, and chooses the hierarchies and values
+//! (`nomadd-supervisor`, `cgroup.rs`). "Unit" means the systemd unit that holds the executor and its task.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write};

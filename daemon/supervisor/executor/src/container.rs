@@ -1,5 +1,5 @@
 //! The specification of a container: root, mounts, namespaces, user and privileges. It is plain data with all names
-//! resolved; a driver builds it and the launcher applies it.
+//! resolved; a task driver builds it, and the launcher (the helper program that creates containers) applies it.
 //!
 //! All paths are absolute. Sources are host paths. Targets, the program and the working directory are resolved inside
 //! the root, and symlinks cannot escape it.
@@ -207,7 +207,7 @@ pub struct ContainerUser {
     pub gid: u32,
     /// Supplementary group ids.
     pub groups: Vec<u32>,
-    /// Whether this is a dynamic user reserved for the task (see `dynamic_user`).
+    /// Whether this is a dynamic user: an ID reserved for the task while it runs (see `dynamic_user`).
     pub is_dynamic: bool,
 }
 
@@ -483,7 +483,8 @@ pub fn capability_number(name: &str) -> Option<u32> {
     CAPABILITIES.iter().position(|known| *known == name).map(|index| index as u32)
 }
 
-/// Returns a capability's canonical name. The input is case-insensitive, and `CAP_` is optional.
+/// Returns a capability's name as the kernel spells it, such as `CAP_CHOWN`. The input is case-insensitive, and `CAP_`
+/// is optional.
 pub fn capability_name(text: &str) -> Option<&'static str> {
     let upper = text.trim().to_ascii_uppercase();
     let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);

@@ -1,4 +1,5 @@
-//! The executor's control socket: its connections from the agent and their requests. `run.rs` acts on the requests.
+//! The control socket of the executor (the per-task monitor process): its connections from the agent and their
+//! requests. `run.rs` acts on the requests. Each message is a `Record`, a list of `key value` lines.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -84,7 +85,8 @@ impl AsFd for Connection {
     }
 }
 
-/// The state directory, with the socket, the state file and the exit file.
+/// The state directory, with the socket, the state file (which describes the running task) and the exit file (its exit
+/// status).
 pub struct StateDirectory {
     directory: File,
     listener: UnixListener,

@@ -1,8 +1,8 @@
 //! Dynamic users: user IDs reserved for one running task. They use systemd's dynamic user range and its lock files, so
 //! neither side hands out an ID that the other uses.
 //!
-//! The agent picks a free ID and the executor holds the lock, so the reservation lasts as long as the task,
-//! independently of the agent.
+//! The agent picks a free ID and the executor (the per-task monitor process) holds the lock, so the reservation lasts
+//! as long as the task, independently of the agent.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;

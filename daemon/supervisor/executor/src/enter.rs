@@ -1,5 +1,5 @@
-//! `alloc exec` in a task with private namespaces. The exec helper joins them and forks the command, then forwards
-//! signals to it and exits with its status.
+//! `alloc exec` in a task with private namespaces. This process, the exec helper, joins them and forks the command,
+//! then forwards signals to it and exits with its status.
 
 use std::fs;
 
@@ -32,7 +32,7 @@ pub fn exec(spec: &ExecSpec, target: &ExecTarget) -> Result<ForkOutcome, StartFa
             .map_err(StartFailure::in_container_step(format_args!("apply the AppArmor profile {profile:?}")))?;
     }
     let pidfd = security::pidfd_open(*pid).map_err(enter_error)?;
-    // The descriptor pins the process, so this check cannot race with PID reuse.
+    // The pidfd always refers to the same process, so this check of its start time cannot race with PID reuse.
     if start_ticks(*pid).map_err(enter_error)? != *expected_ticks {
         return Err(enter_error(std::io::Error::from_raw_os_error(libc::ESRCH)));
     }
@@ -54,8 +54,8 @@ pub fn exec(spec: &ExecSpec, target: &ExecTarget) -> Result<ForkOutcome, StartFa
     sys::block_signals();
     match sys::fork(None).map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
-            // Close everything, so that the agent waits only for the child's report. `main` exits without using these
-            // descriptors again.
+            // Close everything, so that the agent waits only for the child to execute or report a failure. `main` exits
+            // without using these descriptors again.
             sys::close_from(0);
             Ok(ForkOutcome::Exited(forward_signals_until_exit(child, SignalTarget::Group)))
         }

@@ -1,4 +1,5 @@
-//! The handshake between the executor and the task's process, over a close-on-exec socket.
+//! The handshake between the executor (the per-task monitor process) and the task's process, over a close-on-exec
+//! socket. The launcher is the helper program that creates a container.
 //!
 //! 1. The executor sends the launcher the task's specification.
 //! 2. The launcher responds with `created` and the task's process ID, or with `failed`.

@@ -1,6 +1,8 @@
-//! Starts a process from a specification: forks into the task's cgroups, then executes the program or the launcher.
+//! Starts a process from a specification: forks into the task's cgroups, then executes the program or the launcher (the
+//! helper program that creates a container).
 //!
-//! The executor calls this once for its task. The exec helper calls it to replace itself with the command.
+//! The executor (the per-task monitor process) calls this once for its task. For `alloc exec`, a helper process calls
+//! it to replace itself with the command.
 
 use std::convert::Infallible;
 use std::os::fd::{AsFd, OwnedFd};
@@ -70,7 +72,7 @@ fn become_task(
     socket: &UnixStream,
 ) -> Result<Infallible, StartFailure> {
     sys::start_session();
-    // A child inherits the unit's cgroups.
+    // A child inherits the cgroups of the executor's systemd unit.
     let cgroups_to_join =
         spec.cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Unit).map(|cgroup| &*cgroup.directory);
     cgroup::join(cgroups_to_join.filter(|directory| Some(*directory) != initial_cgroup))?;

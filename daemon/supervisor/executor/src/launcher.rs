@@ -1,7 +1,8 @@
-//! Runs `nomadd-launcher` for a task that has a container or volumes, and cleans up when that fails.
+//! Runs `nomadd-launcher`, the helper program that sets up a task's container or volumes, and cleans up when that
+//! fails.
 //!
 //! The launcher starts in the task's cgroups. libcontainer creates the container's first process as the launcher's
-//! sibling, so the task is a child of the executor like any other.
+//! sibling, so the task is a child of the executor (the per-task monitor process) like any other.
 
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;

@@ -1,9 +1,11 @@
-//! Code shared by the agent and the executor: the record format, task specifications, reports, state files and rotated
-//! log files. It also holds the last steps before exec (`program`, `privileges`), which the executor and the launcher
-//! share so that a task and its exec sessions get the same privileges.
+//! Code shared by the agent and the executor (the per-task monitor process): the record format, task specifications,
+//! reports, state files and rotated log files. It also holds the last steps before exec (`program`, `privileges`),
+//! which the executor and the launcher (the helper program that creates a container) share so that a task and its exec
+//! sessions get the same privileges.
 //!
-//! It depends only on the standard library and libc, because one `nomadd-executor` runs per task and its footprint is
-//! multiplied. The supervisor uses this library to talk to executors, and the mock driver uses its log files.
+//! It depends only on the standard library and libc, because one `nomadd-executor` runs per task and its memory use is
+//! multiplied. The agent's `nomadd-supervisor` crate uses this library to talk to executors, and the mock driver uses
+//! its log files.
 
 pub mod cgroup;
 pub mod container;
@@ -27,7 +29,7 @@ pub mod sys;
 /// Both sides ignore unknown keys, so adding a key keeps the version. Changing a key's meaning raises it.
 pub const VERSION: u32 = 1;
 
-/// The descriptor of an executor's or exec helper's connection to the agent.
+/// The descriptor of the connection to the agent, in an executor or in the helper process of an `alloc exec`.
 pub const CONTROL_FD: i32 = 3;
 
 /// The first argument of an executor started by systemd, which gets its connection to the agent as standard input.

@@ -1,7 +1,7 @@
 //! A task's log files (`<task>.<stream>.N`): naming, listing and rotation.
 //!
-//! The executor and the mock driver write them, and the client reads and follows them. A full file is rotated at a line
-//! boundary where possible. A restarted task appends to the newest file.
+//! The executor (the per-task monitor process) and the mock driver write them, and the client reads and follows them. A
+//! full file is rotated at a line boundary where possible. A restarted task appends to the newest file.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -84,7 +84,7 @@ pub fn list(directory: &Path, task: &str, stream: Stream) -> io::Result<Vec<LogF
     Ok(files)
 }
 
-/// Returns the journal message that reports dropped lines.
+/// Returns the message that tells the systemd journal how many lines were not copied to it.
 pub fn dropped_lines_message(lines: u64) -> String {
     format!("nomadd: {lines} lines only in the file")
 }

@@ -1,10 +1,10 @@
-//! `nomadd-executor`: one process per task. The supervisor starts it with a connection to the agent on descriptor 3, or
-//! on standard input under systemd. It reads a specification from there, starts the task, writes its logs, forwards
-//! signals and records the exit status. It outlives the agent; see `run.rs`.
+//! `nomadd-executor`: the monitor process of one task. The agent starts it with a connection on descriptor 3, or on
+//! standard input when it runs as a systemd unit. It reads a specification from there, starts the task, writes its
+//! logs, forwards signals and records the exit status. It outlives the agent; see `run.rs`.
 //!
-//! As an exec helper, it joins a task's cgroups and executes a command. With the argument `netns`, it creates a network
-//! namespace and exits. `nomadd-launcher` creates containers (see `launcher.rs`), and `enter.rs` joins them for exec
-//! sessions.
+//! As the helper for `alloc exec`, it joins a task's cgroups and executes a command. With the argument `netns`, it
+//! creates a network namespace and exits. `nomadd-launcher` creates containers (see `launcher.rs`), and `enter.rs`
+//! joins them for exec sessions.
 //!
 //! `direct.rs` in `nomadd-supervisor` has the measurements behind using a separate binary instead of re-executing
 //! nomadd.

@@ -35,7 +35,7 @@ impl Output {
         Self { source: File::from(source.into()), stream, log }
     }
 
-    /// Copies one buffer of output to the log files and then to the journal.
+    /// Copies one buffer of output to the log files and then to the systemd journal.
     pub fn pump(&mut self, buffer: &mut [u8], journal: Option<&mut Journal>) -> ReadState {
         match self.source.read(buffer) {
             Ok(count) if count > 0 => {

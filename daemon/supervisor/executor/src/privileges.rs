@@ -21,7 +21,7 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), S
     let ContainerUser { uid, gid, groups, is_dynamic: _ } = &container.user;
     let mut bounding = capability_numbers(&container.capabilities)?;
     if container.privileged == PrivilegeMode::Privileged {
-        // Root may itself lack capabilities, in a container or under a restricted unit.
+        // Root may itself lack capabilities, in a container or under a restricted systemd unit.
         let available =
             security::permitted_capabilities().map_err(StartFailure::in_container_step("read capabilities"))?;
         bounding.retain(|number| available >> number & 1 == 1);
@@ -70,8 +70,8 @@ pub fn install_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFail
     security::install_seccomp_filter(&program).map_err(StartFailure::in_container_step("install the seccomp filter"))
 }
 
-/// Installs the default filter for the init of a filtered container, because a job's filter may block calls that init
-/// needs.
+/// Installs the default filter for the init process of a container that uses seccomp, because a job's filter may block
+/// calls that init needs.
 pub fn install_init_seccomp_filter(container: &ContainerSpec) -> Result<(), StartFailure> {
     match container.seccomp {
         Seccomp::Off => Ok(()),

@@ -20,7 +20,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Applies the limits that may need root.
 pub fn apply_limits(command: &Command) -> Result<(), StartFailure> {
-    // Raising the score is always allowed. Lowering it needs a capability, and a failure is harmless.
+    // Raising the OOM score is always allowed. Lowering it needs a capability, and a failure is harmless.
     drop(set_oom_score(command.oom_score_adj));
     if let Some(path) = &command.network_namespace {
         let result = File::open(path).and_then(|file| security::join_namespaces(file, libc::CLONE_NEWNET));

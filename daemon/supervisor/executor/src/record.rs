@@ -1,7 +1,8 @@
-//! The format of all data between agent and executor: `key value` lines, framed on a socket and unframed in a file.
-//! Values are bytes, since an environment need not be UTF-8. Newline and backslash are escaped.
+//! The format of all data between the agent and an executor (the per-task monitor process): `key value` lines, framed
+//! on a socket and unframed in a file. Values are bytes, since an environment need not be UTF-8. Newline and backslash
+//! are escaped.
 //!
-//! Readers ignore unknown keys, which lets an agent adopt the executors of another release.
+//! Readers ignore unknown keys, which lets an agent reattach to the executors of another release.
 
 use std::fmt;
 use std::io::{self, Read, Write};

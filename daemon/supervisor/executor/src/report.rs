@@ -1,4 +1,5 @@
-//! The executor's reports on its task: started, failed to start, and exited. The same records go to the socket and the
+//! The reports of the executor (the per-task monitor process) on its task: started, failed to start, and exited. Each
+//! is a `Record`, a list of `key value` lines. The same records go to the agent's socket and to files in the executor's
 //! state directory, so a restarted agent can read those it missed.
 
 use std::path::PathBuf;
@@ -55,7 +56,7 @@ pub enum Stage {
     Program,
     /// The network namespace could not be joined.
     Network,
-    /// The launcher could not be started, or died.
+    /// The launcher (the helper program that creates a container) could not be started, or died.
     Launcher,
     /// libcontainer rejected the container or failed to create it.
     Runtime,

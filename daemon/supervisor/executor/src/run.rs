@@ -1,5 +1,6 @@
-//! The executor's main loop. It starts the task and handles signals, requests and output until all the task's processes
-//! are gone. It then collects the totals, writes the exit file and notifies connected agents.
+//! The main loop of the executor, the monitor process of one task. It starts the task and handles signals, requests and
+//! output until all the task's processes are gone. It then collects the resource usage, writes the exit status to a
+//! file and notifies connected agents.
 //!
 //! Nothing here waits for the agent, which may be down for hours. A stop keeps its deadline without it.
 
@@ -30,7 +31,7 @@ const OOM_SCORE: i32 = -900;
 /// How long killed processes may take to exit before they are reported as stuck, and the interval of further reports.
 const KILL_WAIT: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval between attempts to write a loss marker to a full disk.
+/// The interval between attempts to write a loss marker (a log line that says how much output was lost) to a full disk.
 const LOSS_MARKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between the first and second report of lost output.
 const FIRST_LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -67,7 +68,7 @@ struct Executor {
     pids_events: Option<std::fs::File>,
     /// The last reported loss, the time of that report, and the delay until the next one.
     reported_loss: Option<(LogLoss, Instant, Duration)>,
-    /// The reservation of the task's dynamic user ID.
+    /// The reservation of the task's dynamic user ID, which no other task may use while this one runs.
     user_reservation: Option<Reservation>,
 }
 
@@ -105,7 +106,7 @@ impl Executor {
         }
         let user_reservation = reserve_user(&spec)?;
         let streams::StdioEnds { outputs, task_ends, held_open } = streams::open(&mut spec)?;
-        // The unit's cgroups were inserted at the front.
+        // The systemd unit's cgroups were inserted at the front.
         let create_result = cgroup::create(&spec.cgroups[..spec.cgroups.len() - precreated_count]);
         let pid = match create_result.and_then(|()| launch::start(&spec, task_ends)) {
             Ok(pid) => pid,
@@ -149,7 +150,7 @@ impl Executor {
             user_reservation,
         };
         if let Err(error) = executor.state_directory.write(STATE_FILE, &record) {
-            // Without the state file no agent could adopt the task, so kill it instead of losing track of it.
+            // Without the state file no agent could reattach to the task, so kill it instead of losing track of it.
             executor.kill();
             cgroup::remove(&executor.spec.cgroups);
             executor.state_directory.close();

@@ -1,5 +1,5 @@
 //! Protects this binary from containers. Root in a container could overwrite the host's binary through `/proc/PID/exe`,
-//! so a process that will enter a container is sealed: it re-executes itself from a read-only mount.
+//! so a process that will enter a container re-executes itself from a read-only mount.
 //!
 //! This runs first in `main`, if `argv[0]` requests it.
 
@@ -12,7 +12,7 @@ use nomadd_executor::SEALED_NAME;
 use nomadd_executor::sys::mount::{self, MountScope};
 use nomadd_executor::sys::security;
 
-/// The process's `argv[0]` after sealing.
+/// The process's `argv[0]` after it has re-executed itself.
 const NAME: &str = "nomadd-executor";
 /// The variable that holds the binary's path, which `/proc/self/exe` of the read-only copy does not give.
 const PATH_VARIABLE: &str = "NOMADD_SEALED_FROM";

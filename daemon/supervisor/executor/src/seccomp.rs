@@ -1,7 +1,7 @@
 //! Seccomp filters: a compiler from rules to classic BPF, and the default filter.
 //!
-//! The docker driver compiles custom profiles with [`Filter`] and sends the instructions to the executor. The default
-//! filter is compiled just before exec.
+//! The docker driver compiles custom profiles with [`Filter`] and sends the instructions to the executor (the per-task
+//! monitor process). The default filter is compiled just before exec.
 
 mod calls;
 mod compile;

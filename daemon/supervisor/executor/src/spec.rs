@@ -1,4 +1,5 @@
-//! The specifications that the agent sends to an executor or exec helper, and their record encoding.
+//! The specifications that the agent sends to an executor (the per-task monitor process) or an exec helper (the process
+//! that starts an `alloc exec` command), and their encoding as a `Record`, a list of `key value` lines.
 //!
 //! All names are already resolved: the program is an absolute path, the user is numeric, and each cgroup is a directory
 //! with values to write. The executor makes no decisions about the host.
@@ -118,7 +119,7 @@ pub struct LogFiles {
     pub max_file_size: u64,
 }
 
-/// The settings for copying output to the journal.
+/// The settings for copying output to the systemd journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalSpec {
     /// The journal's socket.
@@ -154,7 +155,8 @@ impl JournalSpec {
 pub enum CgroupCreator {
     /// The agent has created them and written their limits.
     Agent,
-    /// The executor creates and configures them. A 0.1 agent requests this while its package is being upgraded.
+    /// The executor creates and configures them. An agent of release 0.1 requests this while its package is being
+    /// upgraded.
     Executor,
 }
 

@@ -1,5 +1,5 @@
 //! A task's standard streams: logged pipes or a terminal. If the task requests an open standard input, the executor
-//! holds the write end while the task runs.
+//! (this process, which monitors the task) holds the write end while the task runs.
 
 use std::io::{self, PipeReader};
 use std::os::fd::OwnedFd;

@@ -1,4 +1,5 @@
-//! The executor's and the launcher's raw system calls, each behind one safe function. Nothing here knows about tasks.
+//! The raw system calls of the executor (the per-task monitor process) and the launcher (the helper program that
+//! creates a container), each behind one safe function. Nothing here knows about tasks.
 
 pub mod mount;
 pub mod security;

@@ -1,5 +1,5 @@
-//! Support for an executor started by systemd, which gets its connection to the agent on standard input and discovers
-//! its own cgroups. Used by `main.rs` and `run.rs`.
+//! Support for an executor (the per-task monitor process) that runs as a systemd unit. It gets its connection to the
+//! agent on standard input and discovers its own cgroups. Used by `main.rs` and `run.rs`.
 
 use std::fs;
 use std::io;

@@ -1,7 +1,7 @@
 //! Translates a container specification into the OCI runtime configuration for libcontainer.
 //!
 //! The configuration omits the command and its environment, which may hold secrets; `init.rs` keeps them in memory. It
-//! also omits limits, which apply before the launcher starts.
+//! also omits limits, which apply before this program, the launcher, starts.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -31,7 +31,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The configuration of a container whose root is at the canonical path `root`.
+    /// The configuration of a container whose root is at `root`, an absolute path without symlinks.
     pub fn new(
         spec: &ContainerSpec,
         root: &Path,

@@ -1,8 +1,10 @@
-//! Creates and starts one container with libcontainer.
+//! Creates and starts one container with libcontainer. This program, the launcher, runs as a child of the executor, the
+//! per-task monitor process.
 //!
 //! libcontainer is called from a chroot in a detached tmpfs, in which it finds its bundle and `/proc` but no cgroup
-//! hierarchy. It therefore neither moves the task out of the cgroups that the executor has put it in, nor kills anything when
-//! it fails (see `guard.rs`), and its state never reaches a disk. The container's first process leaves the chroot.
+//! hierarchy. It therefore neither moves the task out of the cgroups that the executor has put it in, nor kills
+//! anything when it fails (see `guard.rs`), and its state never reaches a disk. The container's first process leaves
+//! the chroot.
 
 use std::fs;
 use std::io;
@@ -43,7 +45,7 @@ pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>)
     let version = if is_v2 { CgroupVersion::V2 } else { CgroupVersion::V1 };
     let root = check_root(&container)?;
     let volumes = Volumes::prepare(plan::for_container(&container))?;
-    // libcontainer's own bind of the root inherits the attribute.
+    // libcontainer's own bind of the root inherits the `nodev` attribute, if it is set here.
     scratch::bind(&root, &root, MountScope::Recursive)
         .and_then(|()| {
             mount_api::set_attributes(paths::open(&root)?, plan::device_attribute(&container), MountScope::Recursive)
@@ -77,8 +79,8 @@ fn build_and_start(init: Init, root_switch: RootSwitch) -> Result<Container, Lib
     Ok(container)
 }
 
-/// Returns the root's canonical path. Its mount points must be real directories, because masks would miss a redirected
-/// `/proc`, and libcontainer writes below `ROOT/dev` by path before it changes the root.
+/// Returns the root's path with all symlinks resolved. Its mount points must be real directories, because the masked
+/// paths would miss a redirected `/proc`, and libcontainer writes below `ROOT/dev` by path before it changes the root.
 fn check_root(container: &ContainerSpec) -> Result<PathBuf, StartFailure> {
     let opened = fs::canonicalize(&container.root).and_then(|path| Ok((paths::open(&path)?, path)));
     let (root, path) =

@@ -13,7 +13,7 @@ use nomadd_executor::report::{Stage, StartFailure};
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-/// Reports a panic to the executor instead of writing it to the task's log.
+/// Reports a panic to the executor (the per-task monitor process) instead of writing it to the task's log.
 pub fn report_panics(socket: &UnixStream) {
     let Ok(socket) = socket.try_clone() else { return };
     std::panic::set_hook(Box::new(move |panic| {
@@ -21,7 +21,7 @@ pub fn report_panics(socket: &UnixStream) {
     }));
 }
 
-/// The errors that libcontainer logs in the launcher's descendants.
+/// The errors that libcontainer logs in the descendants of this process, the launcher.
 pub struct ErrorLog(PathBuf);
 
 impl ErrorLog {

@@ -1,9 +1,10 @@
 //! Keeps libcontainer from killing processes that are not the task's.
 //!
 //! When creating a container fails, libcontainer kills every process in the cgroup that `cgroupsPath` names, in every
-//! hierarchy that it finds. On version 1 an empty path means the caller's own cgroups, which for the freezer is usually the
-//! whole host. Two independent checks prevent that: the path must be the task's alone, and libcontainer must find no
-//! hierarchy at all (`container.rs` hides them, since the task's cgroups belong to the executor).
+//! hierarchy that it finds. On version 1 an empty path means the caller's own cgroups, which for the freezer is usually
+//! the whole host. Two independent checks prevent that: the path must be the task's alone, and libcontainer must find
+//! no hierarchy at all (`container.rs` hides them, since the task's cgroups belong to the executor, its monitor
+//! process).
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -16,7 +17,7 @@ use nomadd_executor::spec::{Cgroup, CgroupOwner};
 /// The path at which libcontainer detects the cgroup version.
 pub const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// A cgroup, relative to the hierarchy roots, that contains only this launcher.
+/// A cgroup, relative to the hierarchy roots, that contains only this process, the launcher.
 #[derive(Debug)]
 pub struct TaskCgroup(PathBuf);
 

@@ -1,5 +1,8 @@
 //! The container's first process, from the moment that libcontainer has given it namespaces and a root: it mounts the
 //! volumes, drops its privileges and executes the task's program.
+//!
+//! The launcher is the program that calls libcontainer, and the executor is the task's monitor process, which started
+//! the launcher. The `Executor` trait is libcontainer's and unrelated to it.
 
 use std::convert::Infallible;
 use std::fs::{self, File, Metadata};

@@ -1,5 +1,6 @@
 //! `nomadd-launcher`: creates one container with libcontainer and exits, or mounts the volumes of a task without a
-//! container and executes that task. The executor starts it in the task's cgroups (`nomadd_executor::handshake`).
+//! container and executes that task. The executor (the per-task monitor process) starts it in the task's cgroups
+//! (`nomadd_executor::handshake`).
 //!
 //! It is a separate binary because libcontainer forks and changes namespaces, which a multi-threaded process must not
 //! do.

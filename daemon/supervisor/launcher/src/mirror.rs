@@ -1,8 +1,8 @@
-//! Allows creating a mount point in a read-only directory, such as the host's `/etc` in an exec task.
+//! Allows creating a mount point in a read-only directory, such as the host's `/etc` in a task of the exec driver.
 //!
-//! The directory is covered by a tmpfs in which each of its entries is bind-mounted. The mount point is created in that
-//! tmpfs, so it exists only in the task's mount namespace. Unlike an overlay, this keeps the mounts below the
-//! directory.
+//! The directory is covered by a mirror: a tmpfs in which each of its entries is bind-mounted. The mount point is
+//! created in that tmpfs, so it exists only in the task's mount namespace. Unlike an overlay, this keeps the mounts
+//! below the directory.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -21,7 +21,8 @@ use crate::scratch::{self, NONE};
 
 /// Covers `directory` with a writable mirror and returns the mirror's root, which the caller makes read-only later.
 ///
-/// The mirror is assembled at `staging`, a new path in the scratch tmpfs. The working directory must be `/proc`.
+/// The mirror is assembled at `staging`, a new path in the temporary tmpfs of `scratch.rs`. The working directory must
+/// be `/proc`.
 pub fn cover(directory: &OwnedFd, staging: &Path) -> io::Result<OwnedFd> {
     // A mount on a peer of a host mount would hide the directory on the host too.
     if is_shared(directory)? {

@@ -1,7 +1,9 @@
-//! Decides what the launcher mounts itself: volumes, the task's directories and the host's devices.
+//! Decides what the launcher (this program, which creates a container) mounts itself: volumes, the task's directories
+//! and the host's devices.
 //!
 //! libcontainer mounts the kernel's file systems (`config.rs`). It is not given the rest, because it opens sources by
-//! path, ignores their propagation, and would write its links and nodes into a host directory that is bound to `/dev`.
+//! path, ignores their propagation, and would write its links and device nodes into a host directory that is bound to
+//! `/dev`.
 
 use std::path::Path;
 
@@ -54,8 +56,8 @@ pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
                     .map(|path| plan_mount(non_recursive_bind(path, path, Access::ReadWrite), device_attributes, None)),
             );
         }
-        // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still lets
-        // the device be written, but protects the host's node.
+        // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still
+        // lets the device be written, but protects the host's device node.
         let default_devices = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
         let configured_devices =
             container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));

@@ -1,8 +1,9 @@
-//! A small tmpfs in which the launcher assembles mounts that the host must not see.
+//! A small tmpfs in which the launcher (this program, which creates a container) assembles mounts that the host must
+//! not see.
 //!
-//! It cannot be mounted in the data directory: that mount has to stay a peer of the host's until the volumes are bound, or
-//! bidirectional propagation would be lost, and so the tmpfs would propagate to the host. `/proc` is a mount that no volume
-//! needs as a peer, and every kernel has the directory `/proc/fs`.
+//! It cannot be mounted in the data directory: that mount has to stay a peer of the host's until the volumes are bound,
+//! or bidirectional propagation would be lost, and so the tmpfs would propagate to the host. `/proc` is a mount that no
+//! volume needs as a peer, and every kernel has the directory `/proc/fs`.
 
 use std::io;
 use std::os::fd::OwnedFd;

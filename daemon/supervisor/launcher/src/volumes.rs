@@ -66,7 +66,8 @@ impl Volumes {
         result.map_err(Into::into).map_err(StartFailure::in_container_step("remove the staging area for mounts"))
     }
 
-    /// Moves one mount to its target. Mirrors that were needed for the mount point are added to `mirrors`.
+    /// Moves one mount to its target. A read-only directory that needs a new mount point is covered by a mirror, a
+    /// writable tmpfs with the same entries, which is added to `mirrors`.
     fn move_to_target(
         &self,
         index: usize,

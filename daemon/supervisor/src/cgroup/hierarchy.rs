@@ -107,14 +107,14 @@ impl Hierarchies {
         Some(Self { v1: BTreeMap::from([(Controller::Cpuset, root.clone())]), ..Self::default() })
     }
 
-    /// Returns the view of a user's service manager: the v2 hierarchy with the controllers delegated to it.
+    /// Returns the view of a user's systemd instance: the v2 hierarchy with the controllers delegated to it.
     pub fn for_user_manager(&self, controllers: BTreeSet<Controller>) -> Self {
         let (unified, systemd) = (self.unified.clone(), self.systemd.clone());
         Self { unified, systemd, unified_controllers: controllers, ..Self::default() }
     }
 
     /// Returns the hierarchies in which systemd creates unit cgroups, by their names in `/proc/self/cgroup`, with the
-    /// settings that systemd does not write. The hierarchy that tracks processes comes first.
+    /// settings that systemd does not write. The hierarchy in which systemd keeps a unit's processes comes first.
     pub fn unit_hierarchies(&self, limits: &Limits) -> Vec<(String, PathBuf, plan::Settings)> {
         let v2 = self.unified.iter().map(|root| (String::new(), root.clone(), Vec::new()));
         let v1 = self.systemd.iter().filter(|_| self.unified.is_none());

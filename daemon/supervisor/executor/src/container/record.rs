@@ -1,5 +1,5 @@
-//! Encodes a container specification in a record: one line per item, with fields separated by NUL, which no path or
-//! name contains.
+//! Encodes a container specification in a `Record`, a list of `key value` lines: one line per item, with fields
+//! separated by NUL, which no path or name contains.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::record::{Record, RecordError};
 
-/// The key that is present only for a dynamic user.
+/// The key that is present only for a dynamic user, an ID that is reserved for one running task.
 const DYNAMIC_USER: &str = "container_user_own";
 const ACCESS: [(Access, &str); 2] = [(Access::ReadWrite, "rw"), (Access::ReadOnly, "ro")];
 const PROPAGATION: [(Propagation, &str); 3] = [

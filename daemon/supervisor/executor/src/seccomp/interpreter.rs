@@ -1,4 +1,5 @@
-//! An interpreter for the instructions that the compiler emits, so that tests can check a filter without installing it.
+//! An interpreter for the classic BPF instructions that the seccomp compiler emits, so that tests can check a filter
+//! without installing it.
 
 use super::{ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, NUMBER_OFFSET};
 use crate::container::BpfInstruction;

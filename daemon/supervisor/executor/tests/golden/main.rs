@@ -1,5 +1,5 @@
-//! Checks that this build reads the state files and socket records of every earlier release's executor, so that tasks
-//! are adopted across upgrades.
+//! Checks that this build reads the state files and socket records (lists of `key value` lines) of every earlier
+//! release's executor, the per-task monitor process, so that an upgraded agent can reattach to running tasks.
 
 #![expect(clippy::unwrap_used, reason = "an unreadable fixture fails the test")]
 
@@ -72,7 +72,7 @@ fn records_of_every_release_decode_to_the_expected_values() {
         boot_id: "b".into(),
     };
     let mut container = ContainerSpec::new("/r");
-    // The sample has the default masks of release 0.1, to which later ones are appended.
+    // The sample has the default masked paths of release 0.1, to which later ones are appended.
     container.masked_paths.truncate(11);
     container.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
     container.seccomp =
