@@ -35,7 +35,7 @@ fn env_number(name: &str, default: u64) -> u64 {
     }
 }
 
-/// Writes until the power is cut at a moment that the seed chooses.
+/// Writes until the power is cut at a moment that the seed chooses. `ledger` records which writes were acknowledged.
 async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64, timing: CutTiming) {
     let seed = splitmix64(seed ^ splitmix64(cut));
     let writes = WRITES_PER_CUT.start + seed % (WRITES_PER_CUT.end - WRITES_PER_CUT.start);

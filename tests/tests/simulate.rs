@@ -1,9 +1,10 @@
 //! Deterministic cluster simulation: real Raft nodes, servers and schedulers on a simulated disk and network, with
-//! simulated nodes, users and faults. One seed is one history; replay a failing seed with `SEED=n`.
+//! simulated nodes, users and faults. A seed determines the whole run and its trace (event log); replay a failing seed
+//! with `SEED=n`. A mutant is a deliberate defect that some seed must detect.
 //!
-//! Time is tokio's paused clock on one thread with a seeded scheduler, not turmoil. The code's seams are `Disk`,
-//! `Connection` and `Dial`, so no socket is needed, mutants can alter decoded messages, and seeds run fast. The layers
-//! below those seams (HTTP/2, TLS, sockets) have their own tests.
+//! Time is tokio's paused clock on one thread with a seeded scheduler; the `turmoil` crate is not used. The simulation
+//! implements the traits `Disk`, `Connection` and `Dial`, so no socket is needed, mutants can alter decoded messages,
+//! and seeds run fast. The layers below those traits (HTTP/2, TLS, sockets) have their own tests.
 //!
 //! `make simulate SEEDS=N [SEED=k] [MUTANT=name]`; without arguments (`make test-all`): 100 seeds, two of them twice,
 //! every mutant.
@@ -121,7 +122,7 @@ fn finds_mutant(mutant: Mutant, first: u64, count: u64) -> bool {
                 mutant.name(),
                 started_at.elapsed().as_secs_f64()
             );
-            // A panic in the simulation itself does not count as a finding.
+            // A panic in the simulation itself does not count as detecting the mutant.
             !violation.starts_with("a panic: panicked at tests/")
         }
         None => {

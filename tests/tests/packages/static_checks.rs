@@ -1,4 +1,4 @@
-//! Checks that need no package build: scripts, unit, default configuration, libc symbols.
+//! Checks that need no package build: scripts, systemd units, default configuration, libc symbols.
 
 use std::process::Command;
 

@@ -1,5 +1,6 @@
 //! The Debian package in a virtual machine with systemd and cgroup v2: install, run, upgrade, reboot, removal. The
-//! assertions are in `tests/debian`, one step per file; this module builds the machine and reads its console.
+//! assertions are shell scripts ("steps") in `tests/debian`, one directory per boot; this module builds the machine and
+//! reads their results from its console.
 
 use std::collections::BTreeSet;
 use std::fs;

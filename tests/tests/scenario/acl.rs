@@ -1,4 +1,5 @@
-//! ACLs on the HTTP API: what lists, bodies and streams disclose to each token.
+//! ACLs on the HTTP API: what lists, bodies and streams disclose to each token. `root` is the bootstrap management
+//! token.
 
 mod routes;
 

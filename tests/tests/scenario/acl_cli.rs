@@ -1,4 +1,7 @@
 //! The `acl` and `kv` commands against an agent with ACLs.
+//!
+//! `replay` runs numbered commands of a recorded Nomad CLI session and compares the output. `replay_with` also takes an
+//! ID to substitute and the prefixes of the lines to compare (`["-"]`: only the exit code).
 
 use std::process::Command;
 

@@ -1,5 +1,9 @@
 //! Replays recorded Nomad CLI sessions (rollouts, batch jobs, task behaviour), and tests how the CLI shows
 //! dependencies.
+//!
+//! `replay` runs the recorded commands with the given numbers and compares the output. `replay_with` and
+//! `replay_until_match` also take an ID to substitute and the prefixes of the lines to compare (`["-"]`: only the exit
+//! code).
 
 pub mod transcript;
 

@@ -109,7 +109,8 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     // Logs, files and commands of an allocation on the first client, through every agent.
     let (id, _) = before.iter().find(|(_, node)| node == "c1").unwrap();
     for agent in cluster.servers.iter().chain(&cluster.clients) {
-        // A client reports a running task shortly before its tunnel to the servers is open.
+        // A client reports a running task shortly before it opens the connection over which servers forward requests to
+        // it.
         wait_until("the log is read", || async {
             let logs = agent.ctl(&["alloc", "logs", id, "t"]).await;
             if logs.stdout.contains("hello from spread.g[") { Ok(()) } else { Err(logs) }

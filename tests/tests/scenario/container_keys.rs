@@ -1,5 +1,5 @@
-//! Less common docker keys (terminals, hard limits, custom seccomp profiles) and image settings (stop signal, health
-//! check).
+//! Less common docker task config keys (terminals, hard limits, custom seccomp profiles) and image settings (stop
+//! signal, health check).
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};

@@ -205,7 +205,7 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     assert_eq!(output.trim(), "still here");
     agent.ctl(&["job", "stop", "-detach", "lasting"]).await.expect_ok();
     until_status(&agent, "lasting", "complete").await;
-    wait_until("the container's root is removed", || async {
+    wait_until("the container's root file system is removed", || async {
         let remaining = std::fs::read_dir(&roots).unwrap().count();
         if remaining == 0 { Ok(()) } else { Err(remaining) }
     })

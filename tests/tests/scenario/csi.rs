@@ -1,5 +1,5 @@
-//! CSI and dynamic host volumes, with the test plugin as a job: data survives, interrupted steps resume, and a volume
-//! has only one writer.
+//! CSI and dynamic host volumes, with the test plugin (`nomadd-csi-plugin`) as a job: data survives, interrupted steps
+//! resume, and a volume has only one writer.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::isolated;
 
 const SECRET: &str = "a-secret-of-the-volume";
 
-/// The storage provider's directory, as the test plugin lays it out.
+/// The directory in which the test plugin keeps its volumes, its call log, and the faults that a test injects.
 struct Provider(PathBuf);
 
 impl Provider {

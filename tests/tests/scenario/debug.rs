@@ -1,4 +1,5 @@
-//! `operator debug` against real agents: what the archive contains and omits, and how the command exits.
+//! `operator debug` against real agents: what the archive contains and omits, and how the command exits. Every secret
+//! in these tests starts with `hunter-`. `tasks.json` lists an agent's async tasks, not Nomad tasks.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -31,7 +32,7 @@ const JOB: &str = r#"job "web" {
 }
 "#;
 
-/// Unpacks the archive that a run printed, and returns its directory and the archive's path.
+/// Unpacks the archive named in the command's output, and returns its directory and the archive's path.
 fn unpack(agent: &Agent, printed: &str) -> (PathBuf, PathBuf) {
     let name = printed.lines().find_map(|line| line.strip_prefix("Created debug archive: "));
     let archive = agent.path().join(name.unwrap_or_else(|| panic!("no archive: {printed}")));

@@ -71,7 +71,7 @@ async fn podman_key_syntax_and_volume_mounts_apply_to_the_container() {
         if mounts.contains(&format!("/mounts/{id}")) { Err(mounts) } else { Ok(()) }
     })
     .await;
-    assert!(share.join("file").exists(), "the files of a share outlive the container");
+    assert!(share.join("file").exists(), "the files of a bind-mounted directory outlive the container");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,5 @@
-//! The Elasticsearch scenario and `examples/elasticsearch`, on a server and two clients in their own network namespace.
+//! Two Elasticsearch deployments, on a server and two clients in their own network namespace: "the scenario"
+//! (third-party Nomad files in `shared/scenarios/elasticsearch`) and `examples/elasticsearch`.
 //!
 //! Only images and limits are replaced in the job files. The quick test uses a fake Elasticsearch; the slow ones use
 //! the real one.
@@ -107,7 +108,7 @@ impl Fixture {
         self.registry.push("elasticsearch:7.12.1", &script, &config)
     }
 
-    /// Runs the test plugin under the scenario's plugin ID, and registers the scenario's volumes.
+    /// Runs the test CSI plugin under the scenario's plugin ID, and registers the scenario's volumes.
     async fn register_volumes(&self, specification: &str) {
         let plugin = format!(
             r#"job "plugin" {{
@@ -167,7 +168,8 @@ impl Fixture {
         .await;
     }
 
-    /// The addresses of `es-req`, as `template render` prints them, once five pass their checks.
+    /// The addresses of Elasticsearch's HTTP service `es-req`, as `template render` prints them, once five pass their
+    /// checks.
     async fn until_five_addresses(&self) -> Vec<String> {
         self.server.write_file("addresses.tpl", ADDRESSES_TEMPLATE);
         until_with_timeout(STARTUP_TIMEOUT, "five instances pass their checks", || async {
@@ -183,7 +185,7 @@ impl Fixture {
         .await
     }
 
-    /// The address of a node, once the cluster of five is green.
+    /// The address of an Elasticsearch node, once the cluster of five is green.
     async fn until_green(&self) -> String {
         until_with_timeout(STARTUP_TIMEOUT, "the cluster is green with five nodes", || async {
             let address = self.until_five_addresses().await.remove(0);
@@ -203,7 +205,8 @@ impl Fixture {
         wait_until("Kibana has reached Elasticsearch", || curl(&["127.0.0.1:5601/"])).await
     }
 
-    /// Stops every job, so that no volume stays mounted below the agents' directories.
+    /// Stops every job, so that no volume stays mounted below the agents' directories. Checks that no log contains a
+    /// panic or the volumes' secret key (`AQAvo5Jg…`).
     async fn shut_down(self, namespace: &str, jobs: &[&str]) {
         for job in jobs {
             self.purge(namespace, job).await;
@@ -294,7 +297,7 @@ fn scenario_runs_with_a_fake_elasticsearch() {
         files.adapt(&fixture, &image);
         fixture.register_volumes(&files.volume).await;
         fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
-        // The others are restarted when the first master appears in their template.
+        // The other Elasticsearch nodes are restarted when the first master appears in their template.
         wait_until("all five nodes have the first master as their seed", || async {
             let mut seeds = Vec::new();
             for address in fixture.until_five_addresses().await {

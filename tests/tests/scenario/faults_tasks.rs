@@ -116,7 +116,7 @@ async fn the_log_has_a_line_for_the_node_and_for_each_start_failure_and_exit() {
     .await;
 }
 
-/// The sizes of the files below `directory` in which the client stores assignments.
+/// The sizes of the files below `directory` in which the client stores its allocations.
 fn assignment_sizes(directory: &Path) -> Vec<u64> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.flat_map(|entry| match entry.metadata() {

@@ -1,5 +1,8 @@
 //! The host pool (the gossip pool of all agents) with real agents: joining through any member, tracking server changes,
 //! the host list, and witnesses (clients that probe a node for the servers).
+//!
+//! A `Lab` is a set of test hosts in Linux namespaces on a private bridge. A client's "credentials" are its proof of
+//! identity in the pool.
 
 use std::time::Duration;
 
@@ -72,7 +75,7 @@ async fn until_voters(server: &Host, count: usize) {
     .await;
 }
 
-/// Waits until the server has found observers of this kind for the node.
+/// Waits until the server logs who can probe the node (its "observers"): `ThisServer`, or `Nodes` for witnesses.
 async fn until_observed(server: &Host, name: &str, observer_kind: &str) {
     wait_until(&format!("{name} is observed"), || async {
         let nodes = server.get("/v1/nodes").await?;

@@ -1,4 +1,5 @@
-//! Hosts that drop off the network are marked down quickly; restarting agents are not.
+//! Hosts that drop off the network are marked down quickly; restarting agents are not. Each host is a network
+//! namespace.
 
 use std::time::{Duration, Instant};
 

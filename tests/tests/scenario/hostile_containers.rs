@@ -1,5 +1,5 @@
 //! Hostile and broken containers and images: task events report what happened, the host is left clean, and the agent
-//! keeps running. The image helper's tests cover hostile registries and layers in more depth.
+//! keeps running. The tests of `nomadd-image`, which pulls images, cover hostile registries and layers in more depth.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, process, wait_until};

@@ -1,4 +1,4 @@
-//! The exec driver: its private root, what tasks may do there, and the allocation commands.
+//! The exec driver: its private root file system, what tasks may do there, and the allocation commands.
 
 use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
@@ -177,7 +177,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
     agent.restart().await;
     agent.wait_until_node_ready().await;
     let exec_args = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", &id, "/bin/sh", "-c", script];
-    wait_until("the task is adopted", || async {
+    wait_until("the restarted agent has reattached to the task", || async {
         let result =
             agent.ctl(&exec_args("id -un; ls -d /root 2>/dev/null; cat /local/pid; echo $NOMAD_TASK_DIR")).await;
         if result.code == 0 && result.stdout == "nobody\n1\n/local\n" { Ok(()) } else { Err(result) }

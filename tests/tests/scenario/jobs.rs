@@ -1,4 +1,4 @@
-//! Job files for scenarios. They need few resources, so that many fit on a node.
+//! Job files for the end-to-end tests. They need few resources, so that many fit on a node.
 
 /// A service job that runs one shell script under raw_exec and is healthy at once. `group_blocks` is added to the group.
 pub fn service(name: &str, count: usize, group_blocks: &str, script: &str) -> String {

@@ -1,5 +1,5 @@
 //! The binaries as `cargo install` lays them out, in one directory outside the checkout, with and without a usable
-//! launcher.
+//! launcher (the helper program that creates a container).
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

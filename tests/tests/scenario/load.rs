@@ -1,4 +1,5 @@
-//! The cluster load test at a small scale. It asserts counts, never durations.
+//! The cluster load test, modelled on Nomad's Million Container Challenge (`c1m`), at a small scale. It asserts counts,
+//! never durations.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! `job logs` on logs without timestamps: searching, and the flags that are rejected.
+//! `job logs` on plain log files, without the systemd journal and its timestamps: searching, and the flags that are
+//! rejected.
 
 use nomadd_tests::Agent;
 

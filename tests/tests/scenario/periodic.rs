@@ -1,4 +1,4 @@
-//! Periodic jobs with the real binaries: the example, and launches across the loss of the leader.
+//! Periodic jobs with the real binaries: `examples/cron`, and launches across the loss of the leader.
 
 use nomadd_tests::cluster::try_get;
 use nomadd_tests::{Agent, Cluster, wait_until};

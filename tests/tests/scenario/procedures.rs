@@ -179,7 +179,7 @@ async fn ca_rotation_keeps_connections_open() {
     let running = until_running(first, "held", 1).await;
     let id = running[0].0.as_str();
     let exec_args = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
-    // A client reports a running task shortly before its tunnel to the servers is open.
+    // A client reports a running task shortly before it opens the connection over which servers forward requests to it.
     wait_until("commands reach the task", || async {
         let output = first.ctl(&exec_args("exit 0")).await;
         if output.code == 0 { Ok(()) } else { Err(output) }

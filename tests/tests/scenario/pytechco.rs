@@ -1,6 +1,8 @@
-//! The pytechco tutorial: its four job files with a real Redis, in a private network namespace.
+//! HashiCorp's getting-started tutorial for Nomad, about the fictional company Pytechco: its four job files with a real
+//! Redis, in a private network namespace.
 //!
-//! Only the images are replaced. The fakes use `redis-cli` with the address that their templates give them.
+//! Only the images are replaced. The fake programs in them use `redis-cli` with the address that their templates give
+//! them.
 
 use std::path::Path;
 use std::process::Command;

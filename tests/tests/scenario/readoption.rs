@@ -1,4 +1,4 @@
-//! Tasks keep running when the agent is killed, and the next agent adopts them.
+//! Tasks keep running when the agent is killed, and the next agent adopts (reattaches to) them.
 
 use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;

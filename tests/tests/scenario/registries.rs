@@ -1,4 +1,5 @@
-//! The agent's settings for registries. Certificates and tokens are tested with the helper, in `nomadd-image`.
+//! The agent's settings for container image registries. Certificates and tokens are tested in `nomadd-image`, the
+//! program that pulls images.
 
 use nomadd_tests::Agent;
 use nomadd_tests::agent::free_port;

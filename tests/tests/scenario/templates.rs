@@ -1,4 +1,5 @@
-//! Templates on a real agent: the first render, changes, failures, and `nomadctl template render`.
+//! Templates on a real agent: the first render, changes, failures, and `nomadctl template render`. `engine = "tera"`
+//! selects the Jinja-like Tera language instead of Go templates.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};

@@ -36,7 +36,7 @@ async fn an_operator_runs_promotes_launches_and_drains() {
 }
 
 #[tokio::test]
-#[ignore = "slow: axe on every view in both themes"]
+#[ignore = "slow: runs the axe accessibility checker on every view in both themes"]
 async fn every_view_is_accessible_and_fits_a_phone() {
     run_script("views", &dev_agent().await).await;
 }

@@ -1,4 +1,5 @@
-//! An upgrade from the real binaries of the previous release, whose executor created containers itself.
+//! An upgrade from the real binaries of the previous release, whose executor (the per-task monitor process) created
+//! containers itself.
 
 use std::path::PathBuf;
 use std::process::Command;

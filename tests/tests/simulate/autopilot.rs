@@ -1,5 +1,6 @@
-//! Autopilot in the simulation. Gossip is simulated; the decisions are the real autopilot's, applied to Raft as the
-//! agent does (`nomadd_server::cluster`). Also the operator who removes servers that lost their disk.
+//! Autopilot in the deterministic cluster simulation. Gossip is simulated; the decisions are the real autopilot's,
+//! applied to Raft as the agent does (`nomadd_server::cluster`). Also simulates the human operator who removes servers
+//! that lost their disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

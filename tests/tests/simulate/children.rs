@@ -1,7 +1,11 @@
-//! Child jobs: a job that is launched every second, and a two-step pipeline that is dispatched with idempotency tokens.
+//! Child jobs in the deterministic cluster simulation: a periodic job that is launched every second, and a two-step
+//! pipeline that is dispatched with idempotency tokens.
 //!
-//! No planned time may be launched twice, no token may have two children, and no step may be placed before the one that it depends on
-//! is complete. Finished launches are purged, so that a second launch of the same time cannot hide behind the first one's ID.
+//! No planned time may be launched twice, no token may have two children, and no step may be placed before the one that
+//! it depends on is complete. Finished launches are purged, so that a second launch of the same time cannot hide behind
+//! the first one's ID.
+//!
+//! A `Mutant` is a deliberate defect that these checks must detect. "Healing" is the end of all injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +38,7 @@ pub fn start(workload: &Arc<Workload>, random: Random) -> [JoinHandle<()>; 2] {
     [tokio::spawn(relaunch(Arc::clone(workload), random.clone())), tokio::spawn(dispatch(Arc::clone(workload), random))]
 }
 
-/// Purges a finished launch and proposes its time once more, as a deposed leader may.
+/// Purges a finished launch and proposes a launch for the same time again, as a deposed leader may.
 async fn relaunch(workload: Arc<Workload>, random: Random) {
     let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": random.chance(500) });
     let job = json!({ "ID": PERIODIC_JOB, "Type": "batch", "Periodic": periodic, "TaskGroups": [task_group("g", &Value::Null)] });

@@ -1,7 +1,8 @@
 //! An in-memory disk. A crash preserves synced data and a random part of the rest: writes are lost or torn, and
 //! directory entries that were not synced revert. The disk can be full, and its syncs can fail.
 //!
-//! Each incarnation of a server (one run, from start to crash) gets its own view, which fails after the crash.
+//! Each incarnation of a server (one run, from start to crash) gets its own view, which fails after the crash. A
+//! `Mutant` is a deliberate defect that the cluster simulation must detect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,7 +40,7 @@ struct Inner {
     unsynced_changes: Vec<DirectoryChange>,
     directories: BTreeSet<PathBuf>,
     last_inode: u64,
-    /// The last vote that the `VoteNotPersisted` mutant allowed to reach the disk.
+    /// The last Raft vote that the `VoteNotPersisted` mutant allowed to reach the disk.
     last_vote: Option<Vec<u8>>,
 }
 

@@ -1,7 +1,11 @@
-//! Mutual exclusion: contenders compete for a variable lock and for a single-writer CSI volume.
+//! Mutual exclusion in the deterministic cluster simulation: contenders compete for a variable lock and for a
+//! single-writer CSI volume.
 //!
 //! The invariant is checked from the outside. A contender holds the resource from the moment that the grant is
 //! acknowledged until it releases it, and no two may hold it at once, whichever servers granted it.
+//!
+//! A `Mutant` is a deliberate defect that this check must detect. An incarnation is one run of a server, from start to
+//! crash.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

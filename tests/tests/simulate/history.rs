@@ -1,7 +1,7 @@
 //! A linearizability checker for a register with check-and-set: Wing and Gong's search with Lowe's memoisation.
 //!
-//! A value is the index of the write that produced it. A write with an unknown outcome may take effect at any time
-//! after its call, or never.
+//! A value is a number that identifies the write that produced it. A write with an unknown outcome may take effect at
+//! any time after its call, or never.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -1,4 +1,7 @@
 //! A simulated host: the real Raft node and server on a simulated disk and network, which can crash and restart.
+//!
+//! An incarnation is one run of the server, from start to crash. A `Mutant` is a deliberate defect that the simulation
+//! must detect; it is "armed" once the cluster has formed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -70,7 +73,7 @@ impl Host {
         nomadd_raft::Server { name: format!("s{}.global", self.number), address: self.address.clone() }
     }
 
-    /// Drives the clock of one incarnation: wall-clock time is offset by `skew`, monotonic time is not.
+    /// Drives the clock of one incarnation: wall-clock time is offset by `skew_ms`, monotonic time is not.
     fn drive_clock(&self, clock: Clock, incarnation: Incarnation) {
         let (skew, started_at) = (Arc::clone(&self.skew_ms), self.net.trace.started_at());
         let single_clock = self.net.mutant == Some(Mutant::OneClock);
@@ -183,7 +186,8 @@ impl Host {
         }
     }
 
-    /// Deletes the log but not the marker that there was one. The server must then refuse to take part.
+    /// Deletes the log, but keeps the server's ID (`version.json`) and the marker that it had a log (`member`). The
+    /// server must then refuse to take part in Raft.
     pub fn lose_log(&mut self) {
         self.storage.wipe(&["version.json", "member"]);
         self.disk_images.clear();

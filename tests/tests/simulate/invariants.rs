@@ -1,5 +1,7 @@
-//! The invariants of every step and of the final state. Node usage is recomputed here, because the state's own sums are
-//! under test too.
+//! The invariants of every step and of the final state of the deterministic cluster simulation. Node usage is
+//! recomputed here, because the state's own sums are under test too.
+//!
+//! A "report" is a fake node's status update for an allocation; it carries its sequence number in `client_description`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +26,7 @@ pub struct Invariants {
     extra_faults: ExtraFaults,
     /// The state at each index, from the first server that reached it.
     states: BTreeMap<u64, (usize, Arc<State>)>,
-    /// Each server's incarnation and last applied index.
+    /// Each server's incarnation (how often it has started) and last applied index.
     last_applied: BTreeMap<usize, (u64, u64)>,
     leaders: BTreeMap<u64, ServerId>,
     /// The sequence number of the client's latest report on each allocation.

@@ -1,5 +1,6 @@
-//! Deliberate defects, planted one at a time. Each acts at a boundary of the simulation (disk, network, command), so
-//! the code under test has no switches. The simulation must find each of them within its seeds.
+//! Mutants: deliberate defects, planted one at a time to test the deterministic cluster simulation. Each acts at one of
+//! its boundaries (disk, network, Raft command), so the code under test has no switches. The simulation must detect
+//! each of them within a limited number of seeds.
 
 macro_rules! mutants {
     ($( $name:ident = $text:literal, $description:literal; )*) => {
@@ -42,7 +43,7 @@ mutants! {
 }
 
 impl Mutant {
-    /// Whether finding it requires the child job workload.
+    /// Whether detecting it requires the workload of periodic and dispatched jobs.
     pub const fn needs_children(self) -> bool {
         matches!(self, Self::NoLaunchCheck | Self::NoTokenCheck)
     }

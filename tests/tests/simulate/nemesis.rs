@@ -1,5 +1,5 @@
-//! Fault injection: temporary and overlapping partitions, crashes, disk failures and delays. Some runs add clock jumps
-//! and membership changes.
+//! Fault injection for the deterministic cluster simulation ("nemesis" is Jepsen's term): temporary and overlapping
+//! partitions, crashes, disk failures and delays. Some runs add clock jumps and membership changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -207,7 +207,8 @@ impl Nemesis {
         if self.net.extra_faults.servers && self.random.chance(300) {
             return self.change_membership(hosts, target).await;
         }
-        // This mutant needs many votes, since few of them meet a second candidate in the same term.
+        // This mutant (a deliberate defect to be detected) needs many votes, since few voters meet a second candidate
+        // in the same term.
         if self.net.mutant == Some(Mutant::VoteNotPersisted) && self.random.chance(700) {
             return self.force_election(hosts, Self::leader(hosts).unwrap_or(random_host));
         }

@@ -1,8 +1,11 @@
 //! The simulated network: calls and streams between hosts are delayed, lost, duplicated or cut off, in one or both
 //! directions.
 //!
-//! It replaces sockets at `nomadd_rpc::Connection`. The code above that seam is real on both sides; the layers below it
-//! (HTTP/2, TLS) have their own tests. It also checks the invariants that only messages show.
+//! It replaces sockets at `nomadd_rpc::Connection`. The code above that trait is real on both sides; the layers below
+//! it (HTTP/2, TLS) have their own tests. It also checks the invariants that only messages show.
+//!
+//! A `Mutant` is a deliberate defect that the simulation must detect. A "token" identifies one delivery of an
+//! evaluation to a scheduler worker; `token >> 40` is the Raft term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,7 +33,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Per thousand node update batches, how many are redelivered late, even on a healthy network.
 const LATE_REDELIVERY_RATE: u64 = 50;
 
-/// One incarnation of a host, which ends when it crashes.
+/// One run of a host, from its start until it crashes.
 #[derive(Clone, Debug)]
 pub struct Incarnation(Arc<AtomicBool>);
 

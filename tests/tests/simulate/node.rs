@@ -1,5 +1,5 @@
-//! A fake client that runs no tasks: it registers, sends heartbeats, receives allocations from a stream, and reports
-//! each status once and in order, retrying as long as needed.
+//! A fake client for the deterministic cluster simulation. It runs no tasks: it registers, sends heartbeats, receives
+//! allocations from a stream, and reports each status once and in order, retrying as long as needed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};

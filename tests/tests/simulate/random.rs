@@ -1,4 +1,5 @@
-//! Seeded randomness, and the trace whose hash shows whether two runs were identical.
+//! Seeded randomness for the deterministic cluster simulation, and the trace whose hash shows whether two runs were
+//! identical.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,8 +1,11 @@
-//! Rollouts: an operator registers versions of a service with a canary, and promotes, fails, pauses and reverts them at
-//! random.
+//! Rollouts in the deterministic cluster simulation: an operator registers versions of a service with a canary, and
+//! promotes, fails, pauses and reverts them at random.
 //!
 //! An update may make at most `max_parallel` healthy allocations unavailable, and none before a promotion. Allocations
 //! that fail or are lost with their node do not count.
+//!
+//! "Healing" is the end of all injected faults. Runs with a mutant (a deliberate defect to be detected) have no
+//! rollouts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

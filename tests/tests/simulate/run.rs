@@ -1,5 +1,5 @@
-//! One simulation run: a cluster forms, serves a workload under faults, heals, and is checked. The seed determines
-//! everything.
+//! One simulation run: a cluster forms, serves a workload while the `Nemesis` injects faults, heals (all faults end),
+//! and is checked. The seed determines everything. A `Mutant` is a deliberate defect that the checks must detect.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Records panics of tasks as findings instead of printing them.
+/// Records panics of tokio tasks as violations instead of printing them.
 pub fn catch_panics() {
     std::panic::set_hook(Box::new(|info| PANICS.with_borrow_mut(|panics| panics.push(info.to_string()))));
 }
@@ -135,7 +135,8 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         nemesis.heal(&mut hosts).await?;
         publish_servers(&hosts, &workload);
         for client in clients.into_iter().chain(children.into_iter().flatten()).chain(operator) {
-            // A pending operation may still take effect, so it must enter the history. Panics are reported separately.
+            // A pending operation may still take effect, so it must enter the history that is checked for
+            // linearizability. Panics are reported separately.
             let _result = client.await;
         }
         if !workload::stop_filler(&workload).await {
@@ -171,7 +172,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         "entries",
         hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.applied_index())).max().unwrap_or(0),
     );
-    counts.insert("incarnations", hosts.iter().map(|host| host.start_count).sum());
+    counts.insert("server starts", hosts.iter().map(|host| host.start_count).sum());
     counts.insert("virtual ms", trace.started_at().elapsed().as_millis() as u64);
     Outcome { hash: trace.hash(), lines: trace.lines(), violations, counts }
 }

@@ -1,8 +1,10 @@
-//! Alters the bytes of logs, snapshots and appends as a defect would. Checksums are recomputed, so only the meaning is
-//! wrong.
+//! Alters the bytes of Raft logs, snapshots and AppendEntries requests ("appends") for a mutant, a deliberate defect
+//! that the cluster simulation must detect. Checksums are recomputed, so only the meaning is wrong.
 //!
 //! This duplicates the formats of daemon/raft (`frame.rs`, `wire.rs`, `archive.rs`) and daemon/state
-//! (`snapshot/frame.rs`). If one changes, these mutants are no longer found, and the mutant test fails.
+//! (`snapshot/frame.rs`). If one changes, these mutants are no longer found, and the mutant test fails. Log records of
+//! kind 2 are votes and of kind 4 truncations; snapshot frames of kind 2 are namespaces, and kind 255 is the last
+//! frame.
 
 use nomadd_state::Command;
 
@@ -44,7 +46,7 @@ pub fn alter_log_records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, 
     }
 }
 
-/// A snapshot without its namespaces, in the first format, whose chunks are not compressed.
+/// A snapshot without its namespaces, in format version 1, whose chunks are not compressed.
 pub fn without_namespaces(snapshot: &[u8]) -> Vec<u8> {
     strip_namespaces(snapshot).unwrap_or_else(|| snapshot.to_vec())
 }

@@ -1,5 +1,8 @@
-//! The workload: users who register jobs with check-and-set, read from any server and write namespaces, and rival
-//! workers that submit plans from stale snapshots.
+//! The workload of the deterministic cluster simulation: users who register jobs with check-and-set, read from any
+//! server and write namespaces, and rival scheduler workers that submit plans from stale snapshots.
+//!
+//! A "marker" is a number in a job's meta that identifies the write. A `Mutant` is a deliberate defect that the
+//! simulation must detect. An incarnation is one run of a server, from start to crash.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,7 +24,8 @@ use super::random::{Random, Trace};
 /// The request timeout of a simulated user.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The workload's shared state: running servers, history and acknowledged writes.
+/// The workload's shared state: running servers, the history that is checked for linearizability, and acknowledged
+/// writes.
 pub struct Workload {
     pub running: Mutex<BTreeMap<usize, RunningServer>>,
     pub history: Mutex<History>,
@@ -29,7 +33,7 @@ pub struct Workload {
     pub acknowledged_namespaces: Mutex<Vec<String>>,
     /// The marker of the write that produced each modify index of each job.
     pub markers: Mutex<BTreeMap<(String, u64), u64>>,
-    /// The child that was acknowledged for each idempotency token.
+    /// The child job that was acknowledged for each idempotency token.
     pub dispatched: Mutex<BTreeMap<String, String>>,
     pub violations: Mutex<Vec<String>>,
     pub stop: std::sync::atomic::AtomicBool,
@@ -40,10 +44,10 @@ pub struct Workload {
     pub counts: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-/// The jobs: dynamic ports, a fixed port on few nodes, more memory.
+/// The job IDs: `web` has dynamic ports, `fixed` a static port, and `large` needs more memory.
 pub const JOBS: [&str; 3] = ["web", "fixed", "large"];
 
-/// A job with `marker`, a number that identifies the write, in its meta.
+/// One of `JOBS`, with `marker` in its meta.
 pub fn job(id: &str, marker: u64, nodes: usize) -> spec::Job {
     let (count, memory, network) = match id {
         "web" => (3, 300, serde_json::json!([{ "DynamicPorts": [{ "Label": "a" }, { "Label": "b" }] }])),
@@ -417,7 +421,7 @@ async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(
     }
 }
 
-/// A command that applies a plan as if the nodes had unlimited capacity, for this one index.
+/// A command that applies a plan as if the nodes had unlimited capacity, within this one Raft entry.
 fn without_fit_check(state: &State, nodes: &[NodeId], results: PlanResults) -> Command {
     let register = |grown: bool| {
         nodes.iter().filter_map(move |id| {

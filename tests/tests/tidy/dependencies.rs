@@ -75,7 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &["model"]),
 ];
 
-/// Shared helpers that any crate may use, unless it must be pure.
+/// Shared helpers that any crate may use, subject to the rule for `PURE_CRATES`.
 const SHARED_HELPERS: &[&str] = &["text", "fs", "http1"];
 
 /// Crates without tokio, clock, randomness, files or sockets. They may not depend on the crates of the next list.

@@ -1,5 +1,6 @@
 //! Calls every route in the route table: without a token, with a token of another namespace, and with exactly the
-//! required capability.
+//! required capability. The target objects are in a namespace named `hidden`; a route's "rule" is the authorization
+//! that it requires.
 
 use std::collections::BTreeMap;
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use nomadd_tests::ctl::{CommandOutput, ctl_with_input};
 use nomadd_tests::{Agent, wait_until};
 
-/// The timeout of one command; a monitor would otherwise wait forever.
+/// The timeout of one command; one that monitors an evaluation or deployment could otherwise wait forever.
 const COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
-/// One recorded directory, replayed against an agent.
+/// A directory of recorded commands, replayed against an agent.
 pub struct Session<'a> {
     pub agent: &'a Agent,
     /// Passed as `-token` unless it is empty.
@@ -47,7 +47,8 @@ fn normalize(line: &str) -> String {
     line.split_whitespace().filter(|word| !is_time(word)).map(normalize_word).collect::<Vec<_>>().join(" ")
 }
 
-/// The lines that are compared. Of a monitor only the results count, since its progress depends on timing.
+/// The lines that are compared. After `==> Monitoring` only the results count, since the progress lines depend on
+/// timing.
 fn comparable_lines(text: &str, keys: &[&str]) -> Vec<String> {
     let lines: Vec<String> = text.lines().map(normalize).filter(|line| !line.is_empty()).collect();
     let monitor_start = lines.iter().position(|line| line.starts_with("==> Monitoring")).unwrap_or(lines.len());

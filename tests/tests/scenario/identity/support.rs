@@ -1,4 +1,4 @@
-//! Job builders and wait helpers shared by the tests of task hooks.
+//! Job builders and wait helpers shared by the tests of identities, Vault, Consul and task inputs.
 
 use nomadd_tests::agent::DURABLE_CONFIG;
 use nomadd_tests::{Agent, wait_until};
@@ -34,7 +34,7 @@ pub async fn until_event(agent: &Agent, job: &str, text: &str) -> Value {
     agent.wait_for_allocations(job, text, |allocations| allocations.iter().any(has_event)).await.remove(0)
 }
 
-/// A file in the directory of task `t` on a durable agent, or "".
+/// The content of a file in the directory of task `t`, or "". The agent must have a data directory.
 pub fn read_task_file(agent: &Agent, allocation: &Value, path: &str) -> String {
     let directory = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap());
     std::fs::read_to_string(directory.join("t").join(path)).unwrap_or_default()

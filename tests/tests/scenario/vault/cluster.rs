@@ -1,4 +1,5 @@
-//! Follows "Secure a cluster" of the manual on three running agents, and then runs a job with a Vault secret and a KV value.
+//! Follows the steps of "Secure a cluster" in docs/security.md on three running agents, and then runs a job with a
+//! Vault secret and a value from nomadd's Consul-style KV store.
 
 use nomadd_tests::ctl::{CommandOutput, ctl, parse_value};
 use nomadd_tests::{Agent, wait_until};
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use super::server::Vault;
 use crate::scenario::identity::support::{IDLE_SCRIPT, job, read_task_file, template, until_file};
 
-/// Three agents that are both server and client, and an operator's terminal.
+/// Three agents that are both server and client, and the operator's working directory and connection settings.
 struct Fixture {
     agents: Vec<Agent>,
     /// The configuration of each agent before any step.
