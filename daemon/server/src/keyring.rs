@@ -161,7 +161,8 @@ fn generate(server: &Server) -> EndpointResult<RootKey> {
     let pair = Ed25519KeyPair::from_pkcs8(signing.as_ref()).map_err(|_| random_error("reading a signing key"))?;
     let mut encryption = vec![0; 32];
     random.fill(&mut encryption).map_err(|_| random_error("generating an encryption key"))?;
-    // The ID is public, so it comes from the runtime's random source like all IDs, which keeps simulations deterministic.
+    // The ID is public, so it comes from the runtime's random source like all IDs, which keeps seeded tests
+    // deterministic.
     let id = KeyId::from_random(server.runtime().random.id());
     let parts = PrivateParts { signing: Bytes(signing.as_ref().to_vec()), encryption: Bytes(encryption) };
     let now = server.now().unix_nanos();

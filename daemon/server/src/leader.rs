@@ -22,7 +22,7 @@ pub(crate) use enqueue::unblock_all;
 pub(crate) use gc::{AgePolicy, collect};
 pub(crate) use lifecycle::{follow_leadership, rebuild_after_restore};
 
-/// The longest sleep while a wall clock deadline is pending, because that clock may be stepped in either direction.
+/// The longest sleep while a wall clock deadline is pending, because that clock may jump in either direction.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 /// The monotonic time at which to wake for a wall clock deadline.

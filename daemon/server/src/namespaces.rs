@@ -8,7 +8,7 @@ use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// Extra claims go into every identity of the namespace, which must fit into an HTTP header.
+/// Extra claims go into every workload identity (a JWT) of the namespace, which must fit into an HTTP header.
 const MAX_EXTRA_CLAIM_BYTES: usize = 8 << 10;
 
 /// The longest description of a namespace or node pool, in bytes.

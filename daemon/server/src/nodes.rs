@@ -3,7 +3,7 @@
 //! - `service` dispatches the clients' RPCs; `registration` handles registrations and heartbeats.
 //! - `updates` and `event_batch` commit allocation updates and node events.
 //! - `subscription` pushes a node its allocations, and `inbox` tracks which of them changed.
-//! - `keepalive` and `probe` detect failed nodes; `duplicate_id` rejects cloned ones.
+//! - `keepalive` and `probe` detect failed nodes; `duplicate_id` rejects an agent that has a copy of another's node ID.
 //! - `drain` starts and cancels drains.
 
 pub(crate) mod drain;

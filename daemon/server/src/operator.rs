@@ -1,4 +1,6 @@
 //! Operator endpoints: scheduler configuration, Raft configuration, Autopilot and snapshots.
+//!
+//! A *command set* is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 
 use std::io::{Read, Write};
 
@@ -15,7 +17,7 @@ use crate::leader;
 use crate::queue::BrokerState;
 use crate::server::Server;
 
-/// Runs a future in its own task, so that the steps after a commit still run if the caller disconnects.
+/// Runs a future in its own async task, so that the steps after a commit still run if the caller disconnects.
 pub(crate) async fn run_to_completion<T: Send + 'static>(
     server: &Server,
     work: impl Future<Output = EndpointResult<T>> + Send + 'static,

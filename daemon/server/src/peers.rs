@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use nomadd_model::{Duration as Span, NodeId, Time};
+use nomadd_model::{Duration as SignedDuration, NodeId, Time};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -28,7 +28,7 @@ pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a small request to another server.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a promise to bootstrap with one particular server is binding.
-const BOOTSTRAP_PROMISE_TTL: Span = Span::from_secs(30);
+const BOOTSTRAP_PROMISE_TTL: SignedDuration = SignedDuration::from_secs(30);
 /// How long a consistent read waits for this server to apply the read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -45,7 +45,7 @@ pub struct Peer {
     pub leader: bool,
 }
 
-/// What a server tracks about its peers.
+/// What a server tracks about its peers, and the `witnesses`: nodes that probe an unresponsive node for it.
 #[derive(Debug)]
 pub(crate) struct Peers {
     dialer: Option<Arc<dyn Dial>>,
@@ -56,7 +56,7 @@ pub(crate) struct Peers {
     bootstrap_promise: Mutex<Option<(NodeId, Time)>>,
     cluster: OnceLock<Cluster>,
     witnesses: Witnesses,
-    /// Held while wrapped root keys are written.
+    /// Held while the encrypted copies of root keys are written.
     pub(crate) keyring_lock: tokio::sync::Mutex<()>,
 }
 
@@ -155,7 +155,7 @@ impl Server {
     pub(crate) fn set_cluster_mode(&self, mode: ClusterMode) {
         self.peers().is_single_server.store(mode == ClusterMode::SingleServer, Ordering::Release);
     }
-    /// Updates the cluster mode from the Raft configuration.
+    /// Sets the cluster mode from the Raft configuration.
     pub(crate) fn update_cluster_mode(&self) {
         self.set_cluster_mode(if self.peer_servers().is_empty() {
             ClusterMode::SingleServer
@@ -221,7 +221,7 @@ impl Server {
         &self.peers().witnesses
     }
     pub(crate) fn set_cluster(&self, cluster: Cluster) {
-        // An agent has only one gossip pool, so this is set once.
+        // A server is in only one gossip pool of servers, so this is set once.
         let _already_set = self.peers().cluster.set(cluster);
     }
 
@@ -230,7 +230,7 @@ impl Server {
         self.state().autopilot_configuration().map_or(self.config().autopilot, Settings::from)
     }
 
-    /// Finds the other server that has a node's control stream, if any.
+    /// Finds the other server that has a node's control stream (its long-lived RPC stream), if any.
     pub async fn find_server_for_node(&self, node_id: NodeId) -> Option<Peer> {
         let (sender, mut responses) = tokio::sync::mpsc::channel(1);
         for peer in self.peer_servers() {
@@ -290,12 +290,12 @@ mod tests {
         let (_directory, server) = testing::open_server(|log, _| log.bootstrap = Bootstrap::Wait).await;
         let (first, second, clock) = (NodeId([1; 16]), NodeId([2; 16]), &server.runtime().clock);
         assert!(server.promise_bootstrap(first));
-        clock.set(clock.now().plus(Span::from_secs(3600)));
+        clock.set(clock.now().plus(SignedDuration::from_secs(3600)));
         assert!(
             server.promise_bootstrap(first) && !server.promise_bootstrap(second),
             "the promise holds although the wall clock was set forward"
         );
-        clock.set(clock.now().plus(Span::from_secs(-3600)));
+        clock.set(clock.now().plus(SignedDuration::from_secs(-3600)));
         clock.advance(BOOTSTRAP_PROMISE_TTL);
         assert!(server.promise_bootstrap(second), "the promise expires although the wall clock was set back");
     }

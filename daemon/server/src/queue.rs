@@ -24,7 +24,7 @@ pub enum OutboxEntry {
     DeliveryLimitReached(Arc<Evaluation>),
 }
 
-/// The bound on tracked follower workers.
+/// The maximum number of workers on followers whose last delivery is remembered.
 const MAX_REMOTE_WORKERS: usize = 1024;
 
 /// Counts of evaluations by stage.
@@ -305,7 +305,8 @@ impl Queue {
                 self.apply_broker_actions(inner, actions);
                 self.reschedule_timer(inner);
             }
-            // It waits for a dependency, not for capacity, and `apply` makes it pending when that changes.
+            // It waits for a dependency (`depends_on`), not for capacity, and `State::apply` makes it pending when that
+            // changes.
             EvaluationStatus::Blocked if !evaluation.waiting_groups.is_empty() => {
                 inner.blocked.forget(&[evaluation.id])
             }
@@ -316,7 +317,8 @@ impl Queue {
             EvaluationStatus::Complete | EvaluationStatus::Failed | EvaluationStatus::Canceled => {
                 inner.blocked.forget(&[evaluation.id]);
                 if evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty() {
-                    // Everything is placed, so the job's blocked evaluation is obsolete. `apply` updates its status.
+                    // Everything is placed, so the job's blocked evaluation is obsolete. `State::apply` updates its
+                    // status.
                     inner.blocked.untrack(&job_key(&evaluation));
                 }
                 // A worker's own result also arrives here before its acknowledgement, and that delivery must stay.

@@ -1,4 +1,5 @@
-//! Handlers for RPCs from other servers: Raft messages, requests of follower workers, and root key replication.
+//! Handlers for RPCs from other servers: Raft messages, requests of follower workers (scheduler workers on Raft
+//! followers), and root key replication.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::worker::reblock_if_unchanged;
 
 /// The longest that a dequeue request waits for an evaluation.
 const MAX_DEQUEUE_WAIT: Duration = Duration::from_secs(5);
-/// A token on the wire carries the Raft term above these bits, so that a token from another term is rejected.
+/// The token that identifies one delivery of an evaluation carries the Raft term above these bits on the wire, so that
+/// a token from another term is rejected.
 const TERM_SHIFT: u32 = 40;
 
 /// Handles a Raft message.
@@ -102,7 +104,8 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
 /// Handles a request for root keys.
 pub(crate) async fn handle_keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, RpcError> {
     let request: KeyringWrapRequest = decode(request)?;
-    // Any server returns keys, because a new leader may lack one. Only the leader stores wrapped keys.
+    // Any server returns keys, because a new leader may lack one. Only the leader stores wrapped keys (a server's
+    // encrypted copies).
     if !request.wrapped.is_empty() && !server.is_leader() {
         return Err(RpcError::NoLeader);
     }

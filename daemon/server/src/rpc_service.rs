@@ -2,6 +2,10 @@
 //!
 //! The leader handles node calls, and followers forward them; any server pushes allocations. The listener has already
 //! checked the caller's role. The agent's own client calls this service in process.
+//!
+//! A *tunnel* is a raw byte stream over an RPC connection; a node opens a *reverse* one when a server asks for it. A
+//! *witness* is a node that probes an unresponsive host for the servers. A *command set* is a version of the Raft
+//! commands.
 
 use std::future::Future;
 use std::pin::Pin;

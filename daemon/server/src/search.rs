@@ -35,7 +35,8 @@ pub struct SearchObject<'a> {
     pub context: &'a str,
     /// The namespace; empty for an object that has none.
     pub namespace: &'a str,
-    /// The path of a variable, or the name of a node pool or a namespace. Rules name no other objects, so it may be empty.
+    /// The path of a variable, or the name of a node pool or a namespace. ACL rules name no other objects, so it may be
+    /// empty.
     pub id: &'a str,
 }
 

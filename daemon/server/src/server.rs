@@ -1,8 +1,9 @@
 //! The server handle, shared by the endpoints, the leader's loops and the HTTP layer.
 //!
-//! It owns the write batches, the evaluation queue, node liveness and the keystore.
+//! It owns the queues that batch Raft writes, the evaluation queue, node liveness and the keystore.
 //!
-//! A command set is a numbered version of the Raft commands; see `leader::feature_gate`.
+//! A command set is a numbered version of the Raft commands; see `leader::feature_gate`. A node's *inbox* holds the IDs
+//! of changed allocations that it has yet to be sent.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -174,7 +175,7 @@ impl Server {
         &self.0.config
     }
 
-    /// The control streams of the nodes connected to this server.
+    /// The control streams (long-lived RPC streams) of the nodes connected to this server.
     pub fn streams(&self) -> &Streams {
         &self.0.streams
     }
@@ -187,7 +188,7 @@ impl Server {
         &self.0.peers
     }
 
-    /// The runtime: clock, random source, tasks and compute pool.
+    /// The runtime: clock, random source, async tasks and thread pool.
     pub fn runtime(&self) -> &Runtime {
         &self.0.runtime
     }
@@ -220,7 +221,7 @@ impl Server {
         self.0.runtime.clock.monotonic_now()
     }
 
-    /// Commits a command. A rejection by `apply` becomes an error with Nomad's message.
+    /// Commits a command. A rejection by `State::apply` becomes an error with Nomad's message.
     pub(crate) async fn commit(&self, command: Command) -> EndpointResult<CommitResult> {
         let committed = self.propose(command).await?;
         match committed.response.refused() {
@@ -229,7 +230,7 @@ impl Server {
         }
     }
 
-    /// Commits a command, and leaves a rejection by `apply` in the response.
+    /// Commits a command, and leaves a rejection by `State::apply` in the response.
     pub(crate) async fn propose(&self, command: Command) -> EndpointResult<CommitResult> {
         self.await_command_set(command.required_set()).await;
         self.0.raft.propose(command).await.map_err(|error| self.explain_command_set_error(error))
@@ -322,8 +323,8 @@ impl Server {
         let (index, now) = (self.state().index(), self.monotonic_now());
         self.outage_tracker().record_leader_seen(index, now);
     }
-    /// The modify index up to which an unresponsive node may still be returning from an outage; see
-    /// `liveness::OutageTracker`.
+    /// The modify index up to which an unresponsive node may still be returning from an outage (a period without a
+    /// leader); see `liveness::OutageTracker`.
     pub(crate) fn outage_grace_index(&self) -> u64 {
         self.outage_tracker().outage_grace_index(self.0.config.heartbeats.failover_ttl, self.monotonic_now())
     }
@@ -349,7 +350,7 @@ impl Server {
     pub(crate) fn watch_state_replaced(&self) -> watch::Receiver<u64> {
         self.0.state_replacements.subscribe()
     }
-    /// The leader's tasks of the current term.
+    /// The leader's async tasks of the current term.
     pub(crate) fn leader_tasks(&self) -> Arc<Tasks> {
         self.0.leader_tasks.load_full()
     }

@@ -1,5 +1,6 @@
 //! The control streams of the nodes connected to this server, and the tunnels requested over them. Nodes only dial out,
-//! so this is how servers reach them.
+//! so this is how servers reach them. A *control stream* is a long-lived RPC stream that carries requests to a node, a
+//! *tunnel* is a raw byte stream, and a `Link` observes the connection that carries a stream.
 //!
 //! A client in the same process connects like any other.
 

@@ -7,8 +7,8 @@ use tempfile::TempDir;
 use crate::config::Config;
 use crate::server::Server;
 
-/// Opens a server on a simulated runtime. `configure` adjusts the Raft and server configurations. The data directory
-/// exists until the `TempDir` is dropped.
+/// Opens a server on a simulated runtime, which has a manual clock and a fixed random seed. `configure` adjusts the
+/// Raft and server configurations. The data directory exists until the `TempDir` is dropped.
 pub(crate) async fn open_server(configure: impl FnOnce(&mut nomadd_raft::Config, &mut Config)) -> (TempDir, Server) {
     let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::simulated(1));
     let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };

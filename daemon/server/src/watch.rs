@@ -1,6 +1,6 @@
-//! Subscriptions to services, nodes, variables, KV and grants (resolved ACL tokens): the data behind templates, DNS,
-//! the catalog API and the access control of client agents. With ACLs on, a node gets only the secrets that one of its
-//! tasks may read.
+//! Subscriptions to services, nodes, variables, KV and grants (the resolved permissions of an ACL token or a task): the
+//! data behind templates, DNS, Consul's catalog API and the access control of client agents. A `DataKey` names what is
+//! subscribed to. With ACLs on, a node gets only the secrets that one of its tasks may read.
 
 use std::sync::Arc;
 

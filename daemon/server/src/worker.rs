@@ -1,9 +1,10 @@
 //! A scheduler worker: dequeues an evaluation, runs the scheduler, submits the plan and commits the evaluation's
 //! outcome.
 //!
-//! Workers run on the leader and on followers. After a partial commit, the plan is recomputed from the newer state, a
-//! limited number of times. The scheduler runs on the compute pool. On the leader, outcomes are committed and
-//! acknowledged in the background (`EvaluationWriter`), so the worker can dequeue the next evaluation at once.
+//! Workers run on the leader and on followers; a worker's *slot* is its number on its server. After a partial commit,
+//! the plan is recomputed from the newer state, a limited number of times. The scheduler runs on the runtime's thread
+//! pool. On the leader, outcomes are committed and acknowledged in the background (`EvaluationWriter`), so the worker
+//! can dequeue the next evaluation at once.
 
 pub(crate) mod pool;
 
@@ -11,7 +12,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{AllocationMetric, Duration as Span, Evaluation, EvaluationStatus, PlanResult, SharedStr, Time};
+use nomadd_model::{AllocationMetric, Duration as SignedDuration, Evaluation, EvaluationStatus, PlanResult, SharedStr, Time};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -62,7 +63,7 @@ impl BatchWriter for EvaluationWriter {
     }
 }
 
-/// Starts the leader's workers in `tasks`, and more when the count is raised.
+/// Starts the leader's workers in `leader_tasks`, and more when the count is raised.
 pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
     pool::spawn_workers(&server, |slot| {
         let server = server.clone();
@@ -166,7 +167,7 @@ async fn process_for_leader(
     scheduler: &mut Scheduler,
 ) -> Result<(), RpcError> {
     let leader = server.leader_connection()?;
-    let request = EvaluationDequeueRequest { wait: Span::from_secs(2), worker, schedulers };
+    let request = EvaluationDequeueRequest { wait: SignedDuration::from_secs(2), worker, schedulers };
     let rpc = call::<_, EvaluationDequeueResponse>(&*leader, Method::EvaluationDequeue, &request);
     let EvaluationDequeueResponse { evaluation, token, now } = with_timeout(RPC_TIMEOUT, rpc).await?;
     let Some(evaluation) = evaluation else { return Ok(()) };
@@ -197,13 +198,12 @@ enum PlanTarget {
         connection: Arc<dyn Connection>,
         token: u64,
         /// How far the leader's clock is ahead of this server's.
-        clock_offset: Span,
+        clock_offset: SignedDuration,
     },
 }
 
 /// How far the leader's clock is ahead of this server's; zero if the leader did not send its time.
-fn clock_offset(leader: Time, local: Time) -> Span {
-    if leader == Time::default() { Span::default() } else { leader.since(local) }
+fn clock_offset(leader: Time, local: Time) -> SignedDuration { if leader == Time::default() { SignedDuration::default() } else { leader.since(local) }
 }
 
 /// Acknowledges an evaluation once its outcome is durable.
@@ -328,13 +328,13 @@ enum PlanRetryGuard<'a> {
 /// disconnected allocation after its client has stopped it.
 fn scheduler_context(server: &Server, target: &PlanTarget) -> Context {
     let clock_offset = match target {
-        PlanTarget::Local => Span::default(),
+        PlanTarget::Local => SignedDuration::default(),
         PlanTarget::Leader { clock_offset, .. } => *clock_offset,
     };
     Context { now: server.now().plus(clock_offset), seed: server.runtime().random.next_u64() }
 }
 
-/// Runs the scheduler on the compute pool, or inline if there is almost nothing to do. The `Scheduler` is moved there
+/// Runs the scheduler on the thread pool, or inline if there is almost nothing to do. The `Scheduler` is moved there
 /// and back because it caches node data. A panic loses only that cache.
 async fn schedule(
     server: &Server,
@@ -371,7 +371,7 @@ fn set_allocation_time(outcome: &mut Outcome, elapsed: Duration) {
     let batches = outcome.plan.as_ref().map_or(&[][..], |plan| &plan.placements);
     let count = failed_count + batches.iter().map(|batch| batch.placements.len()).sum::<usize>();
     let per_allocation = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
-    let per_allocation = Span(i64::try_from(per_allocation.as_nanos()).unwrap_or(i64::MAX));
+    let per_allocation = SignedDuration(i64::try_from(per_allocation.as_nanos()).unwrap_or(i64::MAX));
     let set_time = |metric: &mut Arc<AllocationMetric>| Arc::make_mut(metric).allocation_time = per_allocation;
     for batch in outcome.plan.iter_mut().flat_map(|plan| &mut plan.placements) {
         batch.metrics.iter_mut().for_each(set_time);
@@ -417,7 +417,7 @@ mod tests {
         for (leader, local) in [(later, earlier), (earlier, later)] {
             assert_eq!(local.plus(clock_offset(leader, local)), leader);
         }
-        assert_eq!(clock_offset(Time::default(), earlier), Span::default(), "an earlier release sends no time");
+        assert_eq!(clock_offset(Time::default(), earlier), SignedDuration::default(), "an earlier release sends no time");
     }
 
     #[test]
@@ -458,9 +458,9 @@ mod tests {
         outcome.created[0].failed_tg_allocs.insert("g".into(), shared);
         set_allocation_time(&mut outcome, Duration::from_nanos(300));
         let batch = &outcome.plan.as_ref().unwrap().placements[0];
-        assert_eq!(batch.metrics.as_ref().unwrap().allocation_time, Span(100));
-        assert_eq!(batch.placements[0].metrics.as_ref().unwrap().allocation_time, Span(100));
-        assert_eq!(outcome.evaluation.failed_tg_allocs["g"].allocation_time, Span(100));
-        assert_eq!(outcome.created[0].failed_tg_allocs["g"].allocation_time, Span(100));
+        assert_eq!(batch.metrics.as_ref().unwrap().allocation_time, SignedDuration(100));
+        assert_eq!(batch.placements[0].metrics.as_ref().unwrap().allocation_time, SignedDuration(100));
+        assert_eq!(outcome.evaluation.failed_tg_allocs["g"].allocation_time, SignedDuration(100));
+        assert_eq!(outcome.created[0].failed_tg_allocs["g"].allocation_time, SignedDuration(100));
     }
 }

@@ -104,7 +104,7 @@ impl BatchWriter for DispatchWriter {
     type Output = Response;
     type Metadata = ();
     const MAX_IN_FLIGHT: usize = 2;
-    /// In KiB, with one more for each dispatch.
+    /// The size at which a batch is closed: KiB of payload and meta, plus one for each dispatch.
     const MAX_WEIGHT: usize = 512;
 
     fn weight(item: &JobDispatch) -> usize {

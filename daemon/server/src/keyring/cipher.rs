@@ -1,5 +1,5 @@
-//! Encrypts and decrypts secrets with the root keys (AES-256-GCM). The ciphertext is bound to its owner, so it cannot be
-//! moved to another path, namespace or kind of object.
+//! Encrypts and decrypts secrets with the root keys (AES-256-GCM). The ciphertext is bound to its owner, the object
+//! that holds it, so it cannot be moved to another path, namespace or kind of object.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A server's keystore file, which holds the key that wraps its copies of the root keys. It is created once, with
-//! mode 0600.
+//! A server's keystore file, which holds the key that wraps (encrypts) its copies of the root keys. Such an encrypted
+//! copy is a *wrapping*. The file is created once, with mode 0600.
 
 use std::fs::File;
 use std::io::Read as _;

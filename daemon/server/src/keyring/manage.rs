@@ -128,7 +128,7 @@ fn decode(bytes: &[u8], public_key: &Bytes) -> Option<PrivateKey> {
     (pair.public_key().as_ref() == public_key.0 && parts.encryption.0.len() == 32).then_some(PrivateKey { parts })
 }
 
-/// Writes keys at one index. The caller holds the keyring lock, because each write replaces a whole key.
+/// Writes keys in one Raft log entry. The caller holds the keyring lock, because each write replaces a whole key.
 pub(super) async fn upsert(server: &Server, keys: Vec<RootKey>) -> EndpointResult<u64> {
     if keys.is_empty() {
         return Ok(server.state().index());

@@ -1,5 +1,6 @@
-//! The leader's part of a full rotation: data under keys in the state `rekeying` is re-encrypted with the active key, and those
-//! keys then become inactive. All progress is in the state, so the next leader continues.
+//! The leader's part of a full rotation: data under keys in the state `rekeying` is re-encrypted with the active key
+//! (the `Reseal` command), and those keys then become inactive. All that remains to do can be read from the replicated
+//! state, so the next leader continues.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

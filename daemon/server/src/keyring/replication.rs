@@ -1,7 +1,8 @@
 //! Root key replication. A new server requests the keys from another server, which encrypts them with an ephemeral key
-//! for that request. The new server wraps them with its own keystore, and the leader commits the wrappings.
+//! for that request. The new server wraps (encrypts) them with its own keystore, and the leader commits these copies,
+//! the *wrappings*.
 //!
-//! The listener allows only servers to make the call, and only members of the Raft configuration receive keys.
+//! The RPC listener allows only servers to make the call, and only members of the Raft configuration receive keys.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Root keys across a snapshot restore. A snapshot holds its keys only as wrapped by the servers that took it, so the
-//! keys that this cluster had before the restore, imported ones included, are written into the restored state.
+//! Root keys across a snapshot restore. A snapshot holds its keys only as wrapped (encrypted) with the keystores of the
+//! servers that took it, so the keys that this cluster had before the restore, imported ones included, are written into
+//! the restored state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -45,7 +45,7 @@ pub(crate) fn root_keys(state: &State) -> impl Iterator<Item = &Arc<RootKey>> {
     state.root_keys().filter(|key| !key.rsa_public_key.0.is_empty())
 }
 
-/// The `kid`. The root key's own ID names its Ed25519 key in the JWKS.
+/// The signing key's `kid` (key ID) in the JWKS. The root key's own ID names its Ed25519 key there.
 pub(crate) fn key_id(key: &RootKey) -> String {
     format!("{}-rs256", key.meta.key_id)
 }

@@ -1,5 +1,6 @@
 //! The deployment watcher. Newly healthy allocations trigger the next batch or promote the canaries. Unhealthy
-//! allocations are replaced or fail the deployment, as does a missed progress deadline.
+//! allocations are replaced or fail the deployment, as does a missed progress deadline. A group may also wait for its
+//! *dependencies*, which `depends_on` blocks name.
 //!
 //! `decide` is a pure function of the state and of what was already handled; the loop commits its decisions. It is the
 //! scheduler's plan that marks a deployment successful, once nothing is left to do.

@@ -204,8 +204,8 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
 }
 
 /// Whether a group's rollout is progressing by itself: it is not paused, and waits for neither a promotion nor a
-/// dependency. It must also have a running progress deadline, which starts at the first placement; before that it may
-/// be blocked indefinitely.
+/// dependency (`depends_on`). It must also have a running progress deadline, which starts at the first placement;
+/// before that it may be blocked indefinitely.
 fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
     state.latest_deployment(&job.namespace, &job.id).is_some_and(|deployment| {
         let group_state = deployment.task_groups.get(&group.name);

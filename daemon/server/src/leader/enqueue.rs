@@ -1,6 +1,8 @@
-//! Feeds applied changes to the queue: new or changed evaluations, and node changes that may unblock evaluations.
+//! Feeds applied changes to the evaluation queue: new or changed evaluations, and node changes that may unblock
+//! evaluations.
 //!
-//! It follows the log's events. After lagging behind them, it rescans all open evaluations in the state.
+//! It follows the events of applied Raft entries. After lagging behind them, it rescans all open (pending or blocked)
+//! evaluations in the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

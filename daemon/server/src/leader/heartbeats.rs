@@ -1,7 +1,7 @@
 //! Marks unresponsive nodes `down`, or `disconnected` if their allocations have a `lost_after`.
 //!
-//! This is the leader's loop around `liveness`. It probes suspect nodes, expires heartbeats, and commits status changes
-//! within the rate limit.
+//! This is the leader's loop around `liveness`. It probes suspect nodes (those that a server reported as unresponsive),
+//! expires heartbeats, and commits status changes within the rate limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +125,9 @@ struct LostServers {
 }
 
 impl LostServers {
-    /// Counts the servers that the leader has contact with, and marks nodes on the hosts of the others as suspect.
+    /// Counts the servers that the leader has contact with, and marks nodes on the hosts of the others as suspect. For
+    /// a while after a period without a leader, nodes that have not reconnected (up to `outage_grace_index`) are
+    /// skipped.
     fn check(&mut self, server: &Server, now: Time) -> PeerContact {
         let local_id = server.raft().id();
         let health = server.raft().peer_health();

@@ -18,7 +18,8 @@ use crate::nodes::keepalive;
 use crate::server::Server;
 use crate::{acl, variables, volumes, worker};
 
-/// How often evaluations with rejected plans are checked for a retry. `blocked` holds the backoff of each.
+/// How often evaluations whose plans were rejected as conflicts are checked for a retry. The `blocked` module holds the
+/// backoff of each.
 const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows leadership changes until Raft shuts down.
@@ -126,7 +127,7 @@ async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     let state = server.state();
     let now = server.runtime().clock.now();
     if state.cluster_id().is_none() {
-        // Writes wait for the cluster id, so the first one already finds the newest command set.
+        // Writes wait for the cluster ID, so the first one already finds the newest command set.
         feature_gate::try_upgrade_command_set(server).await;
         let id = nomadd_model::ObjectId::from_random(server.runtime().random.id()).to_string().into();
         server.raft().propose(Command::ClusterId(ClusterIdSet { id, create_time: now.0 })).await?;

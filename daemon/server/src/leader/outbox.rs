@@ -1,4 +1,5 @@
-//! Commits the status of evaluations that ended without a worker: superseded, duplicate, or at the delivery limit.
+//! Commits the status of evaluations that ended without a worker: superseded, duplicate, or at the delivery limit. The
+//! evaluation queue collects them in its *outbox*.
 
 use std::time::Duration;
 

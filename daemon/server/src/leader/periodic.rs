@@ -1,4 +1,4 @@
-//! The periodic launcher: proposes a launch for each periodic job that is due.
+//! Launches periodic jobs: proposes a launch for each one that is due.
 //!
 //! The state holds each job's last launch, and `apply` accepts only later times. A launch that two leaders propose, or
 //! that is retried after a write with an unknown outcome, therefore creates only one child.
@@ -20,7 +20,7 @@ use timers::Timers;
 /// The maximum number of launches in one log entry.
 const MAX_BATCH_SIZE: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The wall clock may be set while the launcher sleeps, so it wakes at least this often while a launch is planned.
+/// The wall clock may be set while this loop sleeps, so it wakes at least this often while a launch is planned.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(server: Server) {
@@ -35,7 +35,7 @@ pub(super) async fn run(server: Server) {
                 tracing::warn!(%error, "failed to launch periodic jobs; retrying");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            // A launcher that is always behind must still learn of new jobs.
+            // A loop that is always behind with its launches must still learn of new jobs.
             for _ in 0..events.len() {
                 match events.try_recv() {
                     Ok(applied) => apply_entry(&mut timers, &server.state(), &applied),

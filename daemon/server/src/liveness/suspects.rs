@@ -17,7 +17,8 @@ const MASS_FAILURE_WINDOW: Duration = Duration::from_secs(10);
 /// The minimum number of nodes in a mass failure.
 const MIN_MASS_FAILURE: usize = 3;
 
-/// Why a server reports a node whose control stream it has or had.
+/// Why a server reports a node whose control stream (the long-lived RPC stream that carries its keepalives) it has or
+/// had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SuspectReason {
     /// The node sends no keepalives.

@@ -1,5 +1,6 @@
 //! The server's part in the host pool, the gossip pool that clients and servers share: it issues the pool's credentials
-//! to registered nodes, and lists the known hosts.
+//! to registered nodes, and lists the known hosts. A node that subscribes also serves as a *witness*: it probes
+//! unresponsive hosts for the servers.
 //!
 //! Any server responds from its own state, even without a leader. Servers trust no message from that pool.
 
@@ -30,7 +31,8 @@ const MAX_SEEDS_PER_ROLE: usize = 4;
 pub fn refresh_credentials(server: &Server) -> PoolCredentials {
     let gossip = server.cluster().map(|cluster| cluster.gossip());
     let keys = gossip.and_then(|gossip| gossip.keyring()).map(Keyring::keys).unwrap_or_default();
-    // All servers derive the same key pair from the active root key, so it survives the loss of any server.
+    // All servers derive the same key pair from the active root key, so it survives the loss of any server. It signs
+    // each server's `ServerRecord`, a statement of its addresses.
     let key_pair = keyring::derive_secret(server, b"host pool server records")
         .and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok());
     let verify_keys = key_pair.iter().map(|key_pair| Bytes(key_pair.public_key().as_ref().to_vec())).collect();

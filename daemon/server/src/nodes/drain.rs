@@ -52,8 +52,8 @@ pub async fn drain(
         (Some(_), None) => Some("Node drain disabled"),
         (None, None) => None,
     };
-    // The drainer marks only running allocations, so those that are already stopping are marked here when the drain is
-    // forced.
+    // The drainer marks only running allocations, so in a forced drain those that are already stopping get `force_stop`
+    // here. It makes the client stop their poststop tasks too.
     let is_forced = strategy.as_ref().is_some_and(|strategy| strategy.deadline.0 < 0);
     let force_stop = allocations::force_stop_flag(&state).filter(|_| is_forced);
     let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };

@@ -15,7 +15,8 @@ impl BatchWriter for NodeEventBatch {
     type Output = u64;
     type Metadata = usize;
     const MAX_IN_FLIGHT: usize = 4;
-    /// In bytes. Even with one more request of the maximum size, a batch stays far below the size limit of a log entry.
+    /// The size at which a batch is closed, in bytes. Even with one more request of the maximum size, a batch stays far
+    /// below the size limit of a log entry.
     const MAX_WEIGHT: usize = 1 << 20;
 
     fn weight(item: &Self::Item) -> usize {

@@ -1,9 +1,9 @@
-//! Delivers the IDs of changed allocations to each node's subscription, so that a wake-up costs time in proportion to
-//! the changes and not to the node's allocations.
+//! Delivers the IDs of changed allocations to each node's subscription (the stream that pushes the node its
+//! allocations), so that a wake-up costs time in proportion to the changes and not to the node's allocations.
 //!
-//! One task per server fills the inboxes from the changes that `apply` reports. A node's own updates are not among
-//! them. An inbox is bounded: after an overflow, the subscription rescans all its allocations. This module also decides
-//! how long messages are coalesced under load.
+//! One async task per server fills the inboxes from the changes that `State::apply` reports. A node's own updates are
+//! not among them. An inbox is bounded: after an overflow, the subscription rescans all its allocations. This module
+//! also decides how long messages are coalesced under load.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,8 +19,8 @@ use crate::server::Server;
 
 /// An inbox with more changes than this requests a rescan instead.
 const MAX_PENDING_CHANGES: usize = 4096;
-/// Up to this many messages per second are sent without delay. A higher rate means that thousands of tasks are
-/// starting, and batching them is cheaper for nodes and servers.
+/// Up to this many messages per second are sent without delay. A higher rate means that thousands of allocations are
+/// starting, and batching the messages is cheaper for nodes and servers.
 const MAX_UNDELAYED_PER_SECOND: u64 = 500;
 /// How long changes are coalesced above that rate.
 const COALESCE_DELAY: Duration = Duration::from_millis(1500);

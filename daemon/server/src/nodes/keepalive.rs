@@ -1,4 +1,5 @@
-//! Detects missed keepalives on the control streams of this server, and reports them to the leader until they resume.
+//! Detects missed keepalives on the control streams of this server, and reports them to the leader until they resume. A
+//! *control stream* is the long-lived RPC stream that a node keeps to one server; a `Link` observes its connection.
 //!
 //! This runs on every server. The leader handles the reports in `liveness` and `probe`.
 
@@ -6,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{Duration as Span, Node, NodeId, NodeStatus};
+use nomadd_model::{Duration as SignedDuration, Node, NodeId, NodeStatus};
 use nomadd_raft::PeerHealth;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -64,9 +65,10 @@ pub(crate) async fn watch(server: Server) {
             tracing::debug!(node = %unresponsive.node, idle_time = ?unresponsive.idle_time, end = ?unresponsive.end, "node missed its keepalives");
             let request = NodeUnresponsiveRequest {
                 node_id: unresponsive.node,
-                last_contact: server.now().plus(Span(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),
+                last_contact: server.now().plus(SignedDuration(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),
                 // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
-                // the grace period, unless the nodes that probe it indirectly (`witnesses`) cannot reach it either.
+                // the grace period, unless the hosts that could reach its gossip port (its observers, see `witnesses`)
+                // cannot reach it either.
                 closed: unresponsive.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(unresponsive.node),
             };
             if request.closed
@@ -114,7 +116,8 @@ pub(crate) async fn watch_unconnected(server: Server) {
     }
 }
 
-/// The nodes that should be connected and are not. `None` if a server in contact does not list its nodes.
+/// The nodes that should be connected and are not, except those that may still be returning from a period without a
+/// leader (`outage_grace_index`). `None` if a server in contact does not list its nodes.
 async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     let local_id = server.raft().id();
     let is_in_contact =

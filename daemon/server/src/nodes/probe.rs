@@ -94,7 +94,9 @@ fn shares_address(state: &State, id: NodeId) -> bool {
 
 /// Handles another server's `NodeConnection` request, which asks whether this server has a stream from a node.
 ///
-/// With `list_all`, the response lists every node with a live stream instead (`connected_nodes`), and `has_node_list` marks that list as complete.
+/// With `list_all`, the response lists every node with a live stream instead (`connected_nodes`), and `has_node_list`
+/// marks that list as complete. That request also carries the leader's `reconnect_grace_index`: nodes last modified up
+/// to it may still be returning from an outage (a period without a leader).
 pub(crate) async fn handle_peer_query(
     server: &Server,
     request: NodeConnectionRequest,

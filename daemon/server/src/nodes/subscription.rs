@@ -1,8 +1,8 @@
-//! Pushes a node its allocations: all of them first, then the server-side changes. Allocations that the node already
-//! has unchanged are sent as IDs.
+//! Pushes a node its allocations: all of them first (a *full* message), then the server-side changes. Allocations that
+//! the node already has unchanged are sent as IDs.
 //!
-//! There is one task per subscription, woken through its `inbox`. A client's own updates are not sent back to it. The
-//! `jobs` module encodes the jobs.
+//! There is one async task per subscription, woken through its `inbox` of changed allocation IDs. A client's own
+//! updates are not sent back to it. The `jobs` module encodes the jobs.
 
 pub(crate) mod jobs;
 

@@ -53,7 +53,7 @@ pub(crate) struct ClientUpdateWriter {
 impl BatchWriter for ClientUpdateWriter {
     type Item = NodeReport;
     type Output = CommittedReport;
-    /// The number of reports, and whether they were downgraded.
+    /// The number of reports, and whether their services were left out.
     type Metadata = (usize, bool);
     // A node batches its next updates while it waits for the response.
     const MAX_IN_FLIGHT: usize = 1;
@@ -175,8 +175,8 @@ fn evaluation_trigger(state: &State, stored: &Allocation, update: &AllocationUpd
         return None;
     }
     let Some(job) = state.job(&stored.namespace, &stored.job_id) else { return Some(Trigger::JobDeregister) };
-    // A service completes by itself only if a lifecycle task is its leader. Otherwise its client stopped it, because no
-    // server responded or the servers have since restored a backup. Only this evaluation gets it replaced.
+    // A service completes by itself only if a lifecycle task is its leader task. Otherwise its client stopped it,
+    // because no server responded or the servers have since restored a backup. Only this evaluation gets it replaced.
     let stopped_with_leader =
         |task: &TaskState| task.events.iter().any(|event| event.kind == TaskEventKind::LeaderDead);
     let completes_by_itself = job.kind.is_batch() || update.task_states.values().any(stopped_with_leader);

@@ -1,4 +1,7 @@
 //! Fuzzy search: a case-insensitive substring match on names. An earlier match in the name ranks higher.
+//!
+//! As in Nomad's API, a *context* is a kind of object, and the `scope` of a match lists the namespace and IDs that
+//! locate it.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +68,8 @@ pub fn fuzzy_with_config(
     let mut found = Matches::default();
     let mut response = FuzzySearchResponse::default();
     for context in contexts {
-        let scope = Scope { context, namespace, visible };
-        let is_in_scope = |object_namespace: &str| scope.contains(object_namespace, "");
+        let filter = Scope { context, namespace, visible };
+        let is_in_scope = |object_namespace: &str| filter.contains(object_namespace, "");
         match context {
             "jobs" => state
                 .jobs()
@@ -85,24 +88,24 @@ pub fn fuzzy_with_config(
                 }
             }
             "node_pools" => {
-                for pool in state.node_pools().filter(|pool| scope.contains("", &pool.name)) {
+                for pool in state.node_pools().filter(|pool| filter.contains("", &pool.name)) {
                     found.add_if_matching(context, &pool.name, &needle, &[]);
                 }
             }
             "namespaces" => {
-                for object in state.namespaces().filter(|object| scope.contains("", &object.name)) {
+                for object in state.namespaces().filter(|object| filter.contains("", &object.name)) {
                     found.add_if_matching(context, &object.name, &needle, &[]);
                 }
             }
             "plugins" | "volumes" | "host_volumes" | "vars" => {
-                for object in storage_objects(state, scope) {
+                for object in storage_objects(state, filter) {
                     let scope: &[&str] =
                         if object.namespace.is_empty() { &[] } else { &[&object.namespace, &object.id] };
                     found.add_if_matching(context, &object.name, &needle, scope);
                 }
             }
             _ => {
-                let (ids, truncated) = search_context(state, scope, &request.text);
+                let (ids, truncated) = search_context(state, filter, &request.text);
                 let matches = ids.into_iter().map(|id| FuzzyMatch { id, scope: Vec::new() }).collect();
                 response.matches.insert(context.to_owned(), matches);
                 response.truncations.insert(context.to_owned(), truncated);

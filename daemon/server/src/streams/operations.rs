@@ -1,4 +1,5 @@
-//! Volume operations that were sent to nodes over their control streams and wait for a result.
+//! Volume operations that were sent to nodes over their control streams (the long-lived RPC streams that nodes open to
+//! a server) and wait for a result.
 
 use std::time::Duration;
 

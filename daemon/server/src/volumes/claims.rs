@@ -1,4 +1,5 @@
-//! Handles the nodes' requests to claim and release volumes for their allocations. Both calls are idempotent.
+//! Handles the nodes' requests to claim and release volumes for their allocations. Both calls are idempotent. If the
+//! job's `volume` block has a `create` block (not in Nomad), a missing volume is created first.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -49,7 +50,7 @@ pub(crate) async fn claim(
     result.unwrap_or_else(|error| VolumeClaimResponse { error: Some(error), ..VolumeClaimResponse::default() })
 }
 
-/// Records that an authenticated node has unpublished a volume. The reconciler does the rest.
+/// Records that an authenticated node has unpublished a volume. The leader's `reconciler` loop finishes the release.
 pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> VolumeResult<u64> {
     let VolumeReleaseRequest { node_id, alloc_id, namespace, volume_id, secret: _ } = request;
     server.barrier().await.map_err(retryable_error)?;

@@ -1,4 +1,5 @@
-//! Runs a volume operation on a node, whichever server has the node's control stream.
+//! Runs a volume operation on a node, whichever server has the node's control stream (the long-lived RPC stream that
+//! carries requests to it).
 
 use nomadd_model::{NodeId, VolumeOperation};
 use nomadd_rpc::{Method, NodeVolumeResult, RpcError, VolumeRelayRequest, VolumeRelayResponse, encode};

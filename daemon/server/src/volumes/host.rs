@@ -74,7 +74,8 @@ pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id
     Ok(server.commit(Command::StickyClaimDelete(delete)).await?.index)
 }
 
-/// Returns the volume of a job's `create` block on a node, and creates it if it is missing.
+/// Returns the volume that a job's `volume` block defines in its `create` block (not in Nomad) on a node, and creates
+/// it if it is missing.
 pub(super) async fn ensure_volume(server: &Server, node: NodeId, volume: HostVolume) -> VolumeResult<HostVolume> {
     let volume = validate::check_host_volume(&server.state(), prepare_for_create(volume)).map_err(permanent_error)?;
     let _lock = lock_volume(server, &volume).await;

@@ -1,11 +1,11 @@
-//! One asynchronous mutex per key, which exists only while a task holds or waits for it.
+//! One asynchronous mutex per key, which exists only while an async task holds or waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-/// Dead entries are removed when the map has grown to a multiple of this.
+/// Entries of dropped mutexes are removed when the map has grown to a multiple of this.
 const SWEEP_THRESHOLD: usize = 64;
 
 #[derive(Debug)]

@@ -1,8 +1,8 @@
-//! The leader loop that releases the claims of terminal allocations, and finishes deletions that an earlier leader
-//! started.
+//! The leader loop that releases the CSI volume claims of terminal allocations, and finishes volume deletions that an
+//! earlier leader started.
 //!
-//! `decide` is a pure function of the state and the time. Each work item runs in its own task, so a plugin that hangs
-//! delays only its own volumes.
+//! `decide` is a pure function of the state and the time. Each work item runs in its own async task, so a plugin that
+//! hangs delays only its own volumes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::server::Server;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
-/// Deadlines use the wall clock, which may be stepped, so the loop wakes at least this often.
+/// Deadlines use the wall clock, which may jump, so the loop wakes at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 /// Changes are gathered for this long, since each pass reads every claim.
 const DEBOUNCE: Duration = Duration::from_millis(20);

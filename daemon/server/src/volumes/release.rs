@@ -1,5 +1,5 @@
-//! Performs the release of one CSI claim. `State::next_release_action` decides each step, with the fencing rules, and each step is
-//! committed before the next begins, so any leader can continue.
+//! Performs the release of one CSI claim. `State::next_release_action` decides each step, including when it is safe to
+//! take a volume from an unreachable node. Each step is committed before the next begins, so any leader can continue.
 
 use nomadd_model::{AllocationId, CSIVolume, VolumeOperation, VolumeUsage};
 use nomadd_state::{Command, CsiClaimRelease, NamespacedKey, ReleaseAction, ReleaseStep, StoredClaim};

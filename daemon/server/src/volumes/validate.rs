@@ -1,4 +1,5 @@
-//! Checks and completes the definitions of volumes that operators and `create` blocks send.
+//! Checks and completes the definitions of volumes. They come from operators, or from the `create` block (not in Nomad)
+//! of a job's `volume` block.
 
 use nomadd_model::{CSIVolume, CSIVolumeCapability, HostVolume, HostVolumeCapability};
 use nomadd_state::State;

@@ -1,6 +1,7 @@
 //! The number of scheduler workers on this server and the job types they schedule. Both can be changed at run time.
 //!
-//! Workers are started on demand and never stopped: one whose slot is above the count finishes its evaluation and then idles.
+//! Workers are started on demand and never stopped: one whose *slot* (its number, from 0) is not below the count
+//! finishes its evaluation and then idles.
 
 use nomadd_model::SharedStr;
 use tokio::sync::watch;

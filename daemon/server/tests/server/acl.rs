@@ -1,4 +1,4 @@
-//! ACL objects, what secrets resolve to, and the access rules of RPC methods.
+//! ACL objects, the permissions (*grants*) that token secrets resolve to, and the access rules of RPC methods.
 
 use std::time::Duration;
 

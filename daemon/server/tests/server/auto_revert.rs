@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::harness::{Behaviour, FakeNode, TestHost, job};
 
-/// Registers a version whose source is its name, and returns its deployment.
+/// Registers a job version whose submitted source text is `name`, and returns its deployment.
 async fn deploy(host: &TestHost, name: &str, version: u64) -> DeploymentId {
     let spec = job("web", |job| {
         job["TaskGroups"][0]["Update"] = json!({ "AutoRevert": true });

@@ -1,4 +1,5 @@
-//! Periodic and dispatched jobs: scheduled launches, idempotency, and garbage collection.
+//! Periodic and dispatched jobs: scheduled launches, idempotency, and garbage collection. A `simulated` host runs in
+//! virtual time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -40,7 +40,7 @@ async fn start_cluster() -> Vec<TestHost> {
         let configure_raft = |raft_config: &mut nomadd_raft::Config| {
             (raft_config.server, raft_config.bootstrap, raft_config.peers) =
                 (name.clone(), Bootstrap::Wait, Some(Arc::clone(&network) as _));
-            // A busy machine must not change the leader in the middle of a test.
+            // A busy test machine must not change the leader in the middle of a test.
             raft_config.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
         };
         let configure_server = |config: &mut nomadd_server::Config| {

@@ -445,7 +445,7 @@ fn node_evaluations_include_purged_jobs_with_allocations_there() {
     assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["web"]);
 }
 
-/// A possible next step of the simulation.
+/// A possible next step of the property test.
 #[derive(Clone, Debug)]
 enum Step {
     Drainer,

@@ -87,7 +87,7 @@ mod tests {
         let failed_version = Plan { deployment: Some(deployment), ..plan };
         apply(&mut state, Command::PlanResults(PlanResults { plans: vec![failed_version], ..PlanResults::default() }));
         assert!(state.deployment(id).is_some() && state.allocations().count() == 1);
-        // The clock has been stepped back since.
+        // The wall clock has been set back since.
         let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Any, Time(0));
         assert_eq!(find(&state, &cutoffs), [], "otherwise the failed version would replace the running one");
         let (job, namespace) = ("web".into(), "default".into());
