@@ -1,4 +1,7 @@
 //! The agent's lifecycle: configure, bind, set up logging, start the server and client, serve, and shut down.
+//!
+//! The host pool is the gossip group of all agents of a region; `Hosts` is this agent's view of it. `runtime.tasks` are
+//! async tasks; all other tasks here are Nomad's.
 
 use std::fmt;
 use std::io::Write as _;
@@ -74,7 +77,7 @@ pub fn run(options: Options) -> ExitCode {
     let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
     let tokio_runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        // Enough for all pools, so that work stuck in one cannot starve the others.
+        // Enough for all of the agent's pools of blocking threads, so that work stuck in one cannot starve the others.
         .max_blocking_threads(100)
         .thread_keep_alive(Duration::from_secs(2))
         .enable_all()
@@ -337,8 +340,8 @@ fn build_app(
     }
 }
 
-/// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave the cluster
-/// gracefully.
+/// Waits for a stop signal or the failure of a critical async task. Returns the exit code and whether to leave the
+/// cluster gracefully.
 async fn wait_for_stop(reloader: &Reloader, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
     let config = &reloader.config;
     let interval = sd_notify::watchdog_interval();

@@ -20,8 +20,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// This much CPU time between two samples counts as a burst.
 const BURST_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// Starts jemalloc's background thread, and a task that releases memory and code pages after each burst. Start-up
-/// counts as the first burst.
+/// Starts jemalloc's background thread, and an async task that releases memory and code pages after each burst.
+/// Start-up counts as the first burst.
 pub fn start_reclaimer(runtime: &Runtime) {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::debug!(%error, "cannot start jemalloc's background thread; unused memory is released only during activity");

@@ -1,4 +1,5 @@
-//! Implements the API's [`AgentHandle`] trait: the agent's description, members and metrics.
+//! Implements the API's [`AgentHandle`] trait: the agent's description, members (servers), hosts (all agents of the
+//! region) and metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Wires up service discovery: DNS and the Consul API on this agent's cache, and the resolver settings of tasks and the
-//! host.
+//! Wires up service discovery: DNS and the Consul API, both served from this agent's cache of the service catalog, and
+//! the resolver settings of tasks and the host. A route here makes systemd-resolved send the `.consul` and `.nomad`
+//! domains to the agent.
 
 use std::net::Ipv4Addr;
 use std::pin::Pin;

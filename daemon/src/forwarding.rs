@@ -1,7 +1,8 @@
 //! Implements the API's [`Forwarder`]: finds and dials the agents that requests are forwarded to.
 //!
-//! A server knows its peers from Raft, regions from gossip, and nodes from their control streams. A client-only agent
-//! knows only servers. `nomadd-http` decides where a request goes.
+//! A server knows its peers from Raft, regions from gossip, and nodes from their control streams (the RPC stream that
+//! each node holds open to one server). A client-only agent knows only servers. `nomadd-http` decides where a request
+//! goes. To catch up is to apply all writes that were acknowledged before.
 
 use async_trait::async_trait;
 use nomadd_client::servers::ServerList;

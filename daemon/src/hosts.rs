@@ -1,5 +1,6 @@
 //! Wires this agent into the host pool (the gossip group of all agents of a region, servers and clients): its port, its
-//! credentials, joining, and the host list.
+//! credentials, joining, and the host list. Seeds are the addresses of members to join. `issuer` is the server's side,
+//! which issues the pool's credentials and seeds.
 
 mod server_discovery;
 mod store;
@@ -57,7 +58,7 @@ pub struct Hosts {
     node: Option<(Arc<dyn Connection>, Credentials)>,
 }
 
-/// The state shared by a member's tasks.
+/// The state shared by a member's async tasks.
 struct Membership {
     pool: HostGossipPool,
     store: Store,
@@ -124,7 +125,7 @@ fn candidate_ports(config: &Config, previous: u16) -> (Vec<u16>, u16) {
 }
 
 impl Hosts {
-    /// Starts the tasks that keep this agent in the pool.
+    /// Starts the async tasks that keep this agent in the pool.
     pub fn start(
         config: &Config,
         name: &str,
@@ -195,7 +196,8 @@ impl Hosts {
     }
 }
 
-/// One row for each host. A server whose node has not registered yet is known under two IDs, but has one name and address.
+/// One entry for each host. A server whose node has not registered yet is known under two IDs, but has one name and
+/// address.
 fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, local: Host) -> Vec<Host> {
     members.push(local);
     let ids: BTreeSet<String> = members.iter().map(|host| host.id.clone()).collect();

@@ -1,7 +1,8 @@
 //! The nomadd binary: the agent, `config validate`, `doctor` and `version`. It contains only wiring.
 //!
-//! It is a multi-call binary: under their names it also runs as the CLI, the image helper and the template worker. They
-//! share most of their code, so packages install it once.
+//! It is a multi-call binary: under their names it also runs as the CLI, the image helper (which downloads images and
+//! artifacts) and the template worker (which renders templates). They share most of their code, so packages install it
+//! once.
 
 mod advertise;
 mod agent;

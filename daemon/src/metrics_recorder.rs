@@ -50,7 +50,7 @@ impl HistogramFn for SharedDistribution {
     }
 }
 
-/// The index of the current interval.
+/// The index of the current aggregation interval.
 fn current_interval() -> u64 {
     // The coarse clock is a few milliseconds off but cheap, and this runs for every sample.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
@@ -82,7 +82,7 @@ impl MetricsRecorder {
         self.0.get_histogram_handles().into_iter().filter_map(snapshot).collect()
     }
 
-    /// Renders Nomad's JSON format, including the gauges in `sampled`.
+    /// Renders Nomad's JSON format, including the gauges in `sampled`, which the caller read for this request.
     pub fn summary(&self, now: Time, sampled: &[SampledGauge]) -> MetricsSummary {
         let gauges = self.gauges().into_iter().map(|(key, value)| GaugeValue {
             name: key.name().to_owned(),

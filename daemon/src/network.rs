@@ -18,7 +18,7 @@ pub struct Dialer(pub Network);
 
 impl std::fmt::Debug for Security {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Security").finish_non_exhaustive()
+        f.debug_struct("TransportSecurity").finish_non_exhaustive()
     }
 }
 

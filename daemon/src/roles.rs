@@ -53,7 +53,8 @@ pub struct ServerRole {
 }
 
 impl ServerRole {
-    /// Opens the Raft log, listens for RPC and joins gossip.
+    /// Opens the Raft log, listens for RPC and joins the servers' gossip. The host pool is the separate gossip group of
+    /// all agents.
     pub async fn start(
         config: &Config,
         name: &str,
@@ -233,7 +234,7 @@ fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runt
     servers
 }
 
-/// Pins the client to the local server, and fails over to the others while that one is unavailable because of a full
+/// Keeps the client on the local server, and fails over to the others while that one is unavailable because of a full
 /// disk, a lost log or a partition.
 async fn failover_loop(servers: ServerList, server: Server) {
     let (mut last_healthy, mut failed_over) = (Instant::now(), false);

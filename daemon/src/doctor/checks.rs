@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use crate::doctor::facts::{Cgroups, Configuration, Disk, DistroFamily, Facts, OpenFileLimit, Port, PortOwner};
 
-/// The executor closes the descriptors that a task must not inherit with close_range, which came with this release.
+/// The executor (the per-task monitor process) closes the descriptors that a task must not inherit with close_range,
+/// which came with this release.
 const MIN_KERNEL: (u32, u32) = (5, 9);
 /// The first release with the descriptor-based mount calls that isolated tasks need.
 const MIN_KERNEL_FOR_ISOLATION: (u32, u32) = (5, 12);

@@ -48,7 +48,7 @@ pub struct Facts {
     pub ports: Vec<Port>,
     /// How many files the agent may open.
     pub open_files: OpenFileLimit,
-    /// The paths searched for the executor, if it was not found.
+    /// The paths searched for the executor (the per-task monitor program), if it was not found.
     pub executor_search_paths: Vec<PathBuf>,
     /// A message for each other helper binary that is missing.
     pub missing_helpers: Vec<String>,

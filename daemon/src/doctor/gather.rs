@@ -1,4 +1,7 @@
 //! Collects facts about the host. Slow probes have timeouts, and nothing here evaluates the results.
+//!
+//! The executor is the per-task monitor program; the helpers are the programs that create containers and download
+//! images.
 
 mod agent;
 mod disk;

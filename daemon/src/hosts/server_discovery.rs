@@ -1,7 +1,8 @@
-//! Finds servers through other hosts while none of the known ones responds.
+//! Finds servers through other members of the host pool (the gossip group of all agents) while none of the known ones
+//! responds.
 //!
 //! This lets a client join by the address of another client, and find the cluster after all servers were replaced at
-//! once.
+//! once. `locate` asks a member for the servers' signed records of their addresses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

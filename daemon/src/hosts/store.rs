@@ -1,5 +1,5 @@
-//! The persisted state of the host pool, with which a restarted client can rejoin it and find the servers without their
-//! help.
+//! The persisted state of the host pool (the gossip group of all agents), with which a restarted client can rejoin it
+//! and find the servers without their help.
 
 use std::io;
 use std::net::SocketAddr;
@@ -59,7 +59,8 @@ impl Store {
         self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Writes the file if its content has changed. Seeds are included because a client that cannot gossip has no other peers.
+    /// Writes the file on the runtime's thread pool, if its content has changed. Seeds (the members that a server
+    /// suggests joining) are included because a client that cannot gossip has no other peers.
     pub async fn save(&self, pool: &HostGossipPool, seeds: &[SocketAddr], runtime: &Runtime) {
         let before = self.saved();
         let mut saved = PersistedPool { port: pool.address().port(), ..before.clone() };

@@ -1,4 +1,6 @@
-//! A node's subscription to its server, which delivers the host pool's credentials and requests to probe suspect nodes.
+//! A node's subscription to its server, which delivers the credentials and seeds (members to join) of the host pool,
+//! the gossip group of all agents. It also delivers requests to act as a witness: to probe a suspect node for the
+//! leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +26,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_PROBES: usize = 64;
 const MAX_ATTEMPTS: usize = 4;
 
-/// The task that holds the subscription.
+/// The async task that holds the subscription.
 pub(super) struct Subscriber {
     pub client: Client,
     pub connection: Arc<dyn Connection>,

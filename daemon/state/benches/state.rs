@@ -1,5 +1,5 @@
-//! Benchmarks the state alone: allocations upserted by plan results while a snapshot is held, and memory per running
-//! allocation.
+//! Benchmarks the state alone: allocations upserted by plan results while a snapshot (a copy-on-write clone of the
+//! state) is held, and memory per running allocation.
 //!
 //! `cargo bench -p nomadd-state` prints one JSON line per measurement. `NOMADD_BENCH_ALLOCATIONS` sets the number of
 //! allocations (default 1,000,000). Memory is the growth of the process, including indexes, for running allocations

@@ -2,6 +2,8 @@
 //!
 //! `apply` is total and deterministic. For any commands in any order it never panics or fails half-way, and every
 //! server reaches the same state. A command that cannot be applied changes nothing and returns `Refused`.
+//!
+//! An event's subject is the object that it is about. A command set is a numbered group of Raft commands.
 
 mod acl;
 mod allocations;
@@ -220,7 +222,8 @@ impl<'a> Applier<'a> {
         ApplyResult { response, changes: self.changes, events: self.events, node_updates: self.node_updates }
     }
 
-    /// Recomputes the statuses of touched jobs, and drops unreferenced records.
+    /// Recomputes the statuses of touched jobs, unblocks the jobs that depend on them, and drops each job record
+    /// (everything stored under one job ID) that has become empty.
     fn update_touched_jobs(&mut self) {
         while let Some((key, touched)) = self.touched_jobs.pop_first() {
             let status_changed = self.update_status(&key);

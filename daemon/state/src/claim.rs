@@ -62,7 +62,8 @@ pub enum ReleaseAction {
     DetachController,
     /// The node is unreachable; decide again at this time.
     WaitUntil(Time),
-    /// The node is unreachable and cannot be fenced, so only its return or an operator frees the claim.
+    /// The node is unreachable and cannot be fenced (cut off from the volume by the controller), so only its return or
+    /// an operator frees the claim.
     WaitForOperator,
 }
 
@@ -177,7 +178,8 @@ fn fencing_action(
         (false, false) => None,
     };
     let (delay, action) = match (force_after, fencing) {
-        // A volume that opted in is detached first where possible, and freed regardless once that has failed.
+        // A volume with `force_detach_after` is detached first where possible, and freed regardless once that has
+        // failed.
         (Some(delay), _) if can_detach && claim.error.is_empty() => {
             (Duration(delay.as_nanos().min(FENCE_GRACE.as_nanos())), ReleaseAction::DetachController)
         }

@@ -1,4 +1,7 @@
 //! Cloned node identities: two agents register with the same node ID.
+//!
+//! A node counts as connected while it holds its control stream, over which servers send it requests. A `full` message
+//! lists all allocations of the node, and not only the changes.
 
 use std::sync::Arc;
 use std::time::Duration;

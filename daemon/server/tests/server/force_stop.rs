@@ -1,4 +1,5 @@
-//! Forced stops of an allocation whose client does not finish stopping it, as with a poststop task that hangs.
+//! Forced stops of an allocation whose client does not finish stopping it, as with a poststop task that hangs. A drain
+//! with a negative deadline is a forced one.
 
 use nomadd_model::{AllocationId, DesiredStatus, DrainSpec, Duration, NodeUpdateDrainRequest};
 use nomadd_server::jobs::{self, StopOptions};

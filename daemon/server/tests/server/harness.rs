@@ -93,7 +93,7 @@ impl TestHost {
     /// Steps a simulated host's clock back by an hour, and corrects it after `duration`.
     pub async fn set_clock_back_for(&self, duration: Duration) {
         let (clock, hour) = (&self.runtime.clock, 3600);
-        // By then every loop has read the clock.
+        // By then each of the server's periodic loops has read the clock.
         tokio::time::sleep(Duration::from_secs(1)).await;
         clock.set(clock.now().plus(nomadd_model::Duration::from_secs(-hour)));
         tokio::time::sleep(duration).await;

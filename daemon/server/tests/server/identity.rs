@@ -1,4 +1,7 @@
 //! Workload identities, and the limits on what a node may request.
+//!
+//! A `DataKey` names data that a node can watch. A grant is the set of permissions that a token or an identity resolves
+//! to.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -25,7 +28,7 @@ async fn sign(node: &FakeNode, allocation: AllocationId, name: &str) -> Result<S
     let request =
         NodeIdentityRequest { node_id: node.id, secret: node.secret, allocation, task: "t".into(), name: name.into() };
     loop {
-        // The first key may take longer than one call on a busy machine.
+        // On a busy machine, generating the first signing key may take longer than the timeout of one call.
         match call::<_, NodeIdentityResponse>(&*node.connection, Method::NodeSignIdentity, &request).await {
             Err(RpcError::Unreachable) => {}
             outcome => return outcome.map(|response| response.jwt.0),

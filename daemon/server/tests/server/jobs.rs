@@ -106,7 +106,8 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     assert!(failed.next_eval.is_some(), "only a follow-up would stop the remaining allocations");
 }
 
-/// Dequeues the next evaluation. The leader limits each wait to a few seconds.
+/// Dequeues the next evaluation from the broker, as a delivery with its own token. The leader limits each wait to a few
+/// seconds.
 async fn dequeue(leader: &InProcess) -> EvaluationDequeueResponse {
     let request = EvaluationDequeueRequest { wait: Duration::from_secs(60), worker: 7, schedulers: Vec::new() };
     loop {

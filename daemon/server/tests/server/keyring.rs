@@ -1,4 +1,5 @@
-//! The root key: it exists from the start, its public part is published, and its private part is stored only wrapped.
+//! The root key: it exists from the start, its public part is published, and its private part is stored only wrapped
+//! (encrypted with the key in the server's `keystore` file).
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! The allocation messages that a node receives: their content, timing and form.
+//! The allocation messages that a node receives: their content, timing and form. A `full` message lists all allocations
+//! of the node, as `changed` or `unchanged`; the others carry only changes.
 
 use std::time::Duration;
 

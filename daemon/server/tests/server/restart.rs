@@ -128,7 +128,7 @@ async fn a_snapshot_restores_jobs_and_blocked_evaluations() {
     .await;
     let path = host.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
-    // The queue is rebuilt at the end of a restore.
+    // The evaluation broker and the set of blocked evaluations are rebuilt at the end of a restore.
     let wait_for_blocked_count = async |expected: usize| {
         let waiting = async {
             while host.server.queue_stats().blocked.blocked != expected {

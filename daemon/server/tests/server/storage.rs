@@ -21,7 +21,7 @@ use crate::harness::{TestHost, allocation_update, node};
 pub const PLUGIN: &str = "disks";
 pub const PASSWORD: &str = "storage-password";
 
-/// Whether the plugin's controller attaches volumes to nodes, and so can fence them.
+/// Whether the plugin's controller attaches volumes to nodes, and so can fence a node by detaching them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ControllerAttach {
     Supported,

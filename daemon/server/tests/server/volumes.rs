@@ -1,4 +1,6 @@
 //! CSI and host volumes against fake nodes that record the operations they receive.
+//!
+//! A controller fences an unreachable node by detaching the volume from it. `NodeConfirmation::Skipped` is `-force`.
 
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{AllocationId, CSIVolume, ClientStatus, Duration, HostVolume, SecretMap, VolumeCreate};

@@ -33,7 +33,7 @@ fn healthy_host() -> Facts {
     }
 }
 
-/// The exit code, and the findings that did not pass as `verdict check: message [repair]`.
+/// The exit code, and the findings that did not pass as `severity check: message [repair]`.
 fn failed_checks(change: impl FnOnce(&mut Facts)) -> (u8, String) {
     let mut facts = healthy_host();
     change(&mut facts);

@@ -41,7 +41,7 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     (ports, pid)
 }
 
-/// The paths searched for the executor, if it was not found.
+/// The paths searched for the executor (the per-task monitor program), if it was not found.
 pub fn executor_search_paths() -> Vec<PathBuf> {
     let configured = std::env::var_os("NOMADD_EXECUTOR").map(PathBuf::from);
     nomadd_runtime::helper_binary::find("nomadd-executor", configured).err().unwrap_or_default()
@@ -51,10 +51,12 @@ pub fn executor_search_paths() -> Vec<PathBuf> {
 pub fn missing_helpers() -> Vec<String> {
     let find =
         |name, variable| nomadd_runtime::helper_binary::find(name, std::env::var_os(variable).map(PathBuf::from));
-    // The launcher is in the executor's directory. A missing executor is reported separately.
+    // The launcher, which creates containers, is in the executor's directory. A missing executor is reported
+    // separately.
     let executor = find("nomadd-executor", "NOMADD_EXECUTOR").ok();
     let launcher = executor.and_then(|executor| nomadd_supervisor::launcher_program(&executor).err());
-    // This binary contains the image helper, which can be missing only if the environment names another one.
+    // This binary contains the image helper, which downloads images and artifacts, so it can be missing only if the
+    // environment names another one.
     let image = std::env::var_os("NOMADD_IMAGE").and_then(|_| find("nomadd-image", "NOMADD_IMAGE").err());
     let helpers = [("nomadd-launcher", launcher), ("nomadd-image", image)];
     helpers

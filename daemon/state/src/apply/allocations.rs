@@ -1,6 +1,11 @@
 //! The single write path for allocations, which maintains indexes, node usage, job counts and watch keys.
 //!
 //! Plans, client updates and deployments all write through it. It also applies desired transitions.
+//!
+//! A footprint is the resources that one allocation holds; a released allocation holds none although it is not
+//! terminal.
+//! A record is everything stored under one job or node ID. A node's generation is the index of the last change that
+//! affects what fits on it. A pin keeps a job version stored while allocations refer to it.
 
 use std::sync::Arc;
 

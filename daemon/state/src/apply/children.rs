@@ -31,7 +31,7 @@ impl Applier<'_> {
             if time <= last_launch {
                 return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Duplicate));
             }
-            // A skipped launch time is recorded too, or the next leader would launch it late.
+            // A skipped launch time is stored too, or the next leader would launch it late.
             self.record_mut(&NamespacedKey::new(&namespace, &parent_id)).last_launch = time;
         }
         if let Some(existing) = self.state.job(&key.namespace, &key.id).cloned() {

@@ -1,5 +1,6 @@
 //! Applies CSI volume registration, claims, releases and removal. Claims are checked here, so the rules hold across
-//! leader changes.
+//! leader changes. A release takes one command per step; `Free` removes a claim that has nothing left to undo or needs
+//! no confirmation, and `Force` is an operator's removal.
 
 use std::sync::Arc;
 

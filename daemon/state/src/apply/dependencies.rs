@@ -1,7 +1,8 @@
 //! Unblocks jobs that wait for their dependencies, and records the groups that will never run.
 //!
 //! A waiting job has one blocked evaluation that names the waiting groups. It becomes pending in the same write that
-//! decides a condition, so a leader change cannot lose the wake-up.
+//! decides a `depends_on` condition, so a leader change cannot lose the wake-up. A group's gate says whether it may be
+//! placed, has to wait, or will never run.
 
 use std::sync::Arc;
 

@@ -107,7 +107,8 @@ impl Applier<'_> {
 
     pub(crate) fn host_volume_delete(&mut self, command: &HostVolumeDelete) -> Result<Response, Refused> {
         let stored = self.load_host_volume(&command.namespace, &command.id)?;
-        // A volume that was never created has no data, and its reservation must not outlive a failed create.
+        // A volume that was never created has no data, and its entry, which reserves the name, must not outlive a
+        // failed create.
         if !stored.volume.host_path.is_empty() {
             self.check_host_volume_unused(&stored)?;
         }

@@ -1,6 +1,7 @@
 //! Applies job registration, deregistration and garbage collection.
 //!
-//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
+//! A job's record is everything stored under its ID. The tracked versions are those in its history, as in Nomad's
+//! `job_tracked_versions`. A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
 
 use std::sync::Arc;
 

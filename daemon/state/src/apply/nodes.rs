@@ -1,4 +1,7 @@
 //! Applies node registration, status changes, drains and deregistration.
+//!
+//! A node's generation is the index of the last change that affects which allocations fit on it. The catalog is that of
+//! the Consul-compatible API.
 
 use std::sync::Arc;
 

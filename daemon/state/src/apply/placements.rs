@@ -1,7 +1,10 @@
 //! Writes the new allocations of a committed plan in bulk, visiting each table and record once, in key order.
 //!
-//! A plan can place a thousand allocations while a snapshot is held, and every tree leaf that it touches is then
-//! copied.
+//! A plan can place a thousand allocations while a snapshot is held, and every B-tree leaf that it touches is then
+//! copied. `dense_insert_order` reorders inserts so that they leave the leaves full.
+//!
+//! A record is everything stored under one job or node ID. A node's generation is the index of the last change that
+//! affects what fits on it. A pin keeps a job version stored while allocations refer to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +22,7 @@ use crate::table::dense_insert_order;
 use crate::usage::ResourceFootprint;
 use crate::watch::WatchKey;
 
-/// A placement with its batch, group and footprint.
+/// A placement with its batch, group and footprint (the resources that it holds).
 pub(crate) struct PendingPlacement<'p> {
     pub(crate) batch: &'p PlacementBatch,
     pub(crate) placement: &'p Placement,

@@ -4,7 +4,8 @@
 //! deposed. Invalid parts are dropped per node (per plan if it is all-at-once), identically on every server, and the
 //! scheduler retries.
 //!
-//! A command set is the set of Raft commands that one release can apply; see `command/set.rs`.
+//! A footprint is the resources that one allocation holds. A command set is the set of Raft commands that one release
+//! can apply; see `command/set.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Mutable access to job records.
+//! Mutable access to job records. A record is everything stored under one job ID.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Applies scaling: changes of a group's count, and scaling events.
+//! Applies scaling: changes of a group's count, and scaling events. `tracked_versions` is the number of job versions to
+//! retain.
 
 use std::sync::Arc;
 

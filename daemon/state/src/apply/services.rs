@@ -1,4 +1,6 @@
 //! Service instances are replaced per allocation, and removed when the allocation becomes terminal.
+//!
+//! A row is the stored form of one instance; `common` gives the fields that it shares with other rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +69,8 @@ impl Applier<'_> {
         self.ok()
     }
 
-    /// The node and its liveness are part of a service's value, so its services change when the catalog's view of it does.
+    /// Watchers of a service also receive its nodes and their liveness, so a node's services count as changed when the
+    /// Consul-compatible catalog's view of the node changes.
     pub(crate) fn update_catalog_node(&mut self, id: NodeId, before: Option<&Node>) {
         if self.state.services.names.is_empty()
             || before.map(catalog_node) == self.state.node(id).map(|node| catalog_node(node))

@@ -1,5 +1,5 @@
 //! Applies changes to cluster-wide settings, including the command set (the numbered group of Raft commands that all
-//! servers support; see `command/set.rs`).
+//! servers support; see `command/set.rs`). `Rehearsal` is a command that only upgrade tests use.
 
 use std::sync::Arc;
 

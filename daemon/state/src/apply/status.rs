@@ -1,4 +1,4 @@
-//! Derives a job's status from incrementally maintained counts.
+//! Derives a job's status from the incrementally maintained counts in its record (everything stored under its ID).
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Applier<'_> {
         }
         let (old, parent) = (job.status, job.parent_id.clone());
         let index = self.index;
-        // Only an unfinished job counts as a dependent.
+        // Only an unfinished job is in the index of jobs that depend on others (`depends_on`).
         let dependent = crate::has_dependencies(job).then(|| Arc::clone(job));
         self.update_current_version(key, |job| {
             job.status = status;

@@ -63,7 +63,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Moves the allocation to this version of its job.
+    /// Moves the allocation to this version of its job. `footprint` is the total of its new resources, if the update
+    /// has any.
     pub(crate) fn update_in_place(
         &mut self,
         update: &InPlaceUpdate,

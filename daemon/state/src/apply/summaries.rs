@@ -1,4 +1,5 @@
-//! Job summaries: per-group counts, updated as allocations and evaluations change.
+//! Job summaries: per-group counts, updated as allocations and evaluations change. A summary is part of the job's
+//! record, which is everything stored under its ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Applies variable writes, deletions and locks. Check-and-set and locks are decided here, so they hold across leader
-//! changes.
+//! Applies variable writes, deletions and locks, and `Reseal`, the re-encryption of secrets with another root key.
+//! Check-and-set and locks are decided here, so they hold across leader changes.
 
 use std::sync::Arc;
 
@@ -91,7 +91,7 @@ impl Applier<'_> {
         Ok(Response::Count { index: self.index, count })
     }
 
-    /// Checks that the namespace exists, and that the root key that encrypted `sealed` still does.
+    /// Checks that the namespace exists, and that the root key of the ciphertext still does.
     pub(crate) fn check_sealed(&self, namespace: &str, sealed: Option<&Ciphertext>) -> Result<(), Refused> {
         self.state.namespace(namespace).ok_or_else(|| jobs::not_found_error("namespace", namespace))?;
         sealed.map_or(Ok(()), |sealed| self.check_root_key(sealed))

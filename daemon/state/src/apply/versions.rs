@@ -1,4 +1,8 @@
 //! Job version history: retention, stability and tags.
+//!
+//! A job's record is everything stored under its ID. The tracked versions are those in its history, as in Nomad's
+//! `job_tracked_versions`. A pin counts the allocations that refer to a version, and keeps it once it has left the
+//! history.
 
 use std::sync::Arc;
 
@@ -46,7 +50,7 @@ fn trim(record: &mut JobRecord) {
     }
 }
 
-/// Stops tracking a version; allocations that refer to it keep it readable.
+/// Removes a version from the history; allocations that refer to it keep it readable.
 fn untrack(record: &mut JobRecord, position: usize) {
     let job = record.versions.remove(position);
     record.submissions.remove(&job.version);
@@ -55,7 +59,7 @@ fn untrack(record: &mut JobRecord, position: usize) {
     }
 }
 
-/// Stops tracking every version (the job is purged).
+/// Removes every version from the history (the job is purged).
 pub(crate) fn untrack_all(record: &mut JobRecord) {
     while !record.versions.is_empty() {
         untrack(record, 0);

@@ -1,4 +1,5 @@
-//! Commands about ACLs. The leader validates them and checks uniqueness, so replication can write any consistent set.
+//! Commands about ACLs. The leader validates them and checks uniqueness, so replication from the authoritative region
+//! can write any consistent set of objects.
 
 use nomadd_model::{
     AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, ObjectId, OneTimeToken, Redacted, SharedStr,
@@ -6,7 +7,7 @@ use nomadd_model::{
 };
 
 api_struct! {
-    /// Creates or replaces ACL objects. Apply sets their indexes.
+    /// Creates or replaces ACL objects. `State::apply` sets their indexes.
     pub struct AclUpsert {
         pub policies: Vec<AclPolicy> = "Policies",
         pub roles: Vec<AclRole> = "Roles",

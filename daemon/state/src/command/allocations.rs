@@ -17,7 +17,7 @@ api_struct! {
         pub deployment_status: Option<AllocDeploymentStatus> = "DeploymentStatus",
         /// Absent means unchanged.
         pub network_status: Option<Box<AllocNetworkStatus>> = "NetworkStatus",
-        /// When the client observed the change. Zero means the time of the apply.
+        /// When the client observed the change. Zero means the time of the command.
         pub time: Time = "Time",
         /// The sequence number of the node's batch. The update is ignored after a batch with a higher number. Zero
         /// disables this check.

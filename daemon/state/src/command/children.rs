@@ -1,6 +1,6 @@
 //! Commands that create the children of periodic and parameterized jobs.
 //!
-//! They carry only what differs from the parent; apply copies the rest from the parent's current version.
+//! They carry only what differs from the parent; `State::apply` copies the rest from the parent's current version.
 
 use std::collections::BTreeMap;
 

@@ -65,7 +65,8 @@ mod tests {
     fn rejects_trailing_bytes() {
         let buf = Command::Rehearsal(Default::default()).encode().unwrap();
         assert!(Command::decode(&buf).is_ok());
-        // A nil, a truncated list, a number and a truncated string.
+        // `Rehearsal`, a command for upgrade tests, stands for any command with fields. The bytes are a nil, a
+        // truncated list, a number and a truncated string.
         for trailing_byte in [0xc0, 0x91, 7, 0xa5] {
             let longer = [buf.as_slice(), &[trailing_byte]].concat();
             assert!(matches!(Command::decode(&longer), Err(DecodeError::TrailingBytes)), "{trailing_byte:x}");

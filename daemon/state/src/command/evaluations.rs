@@ -3,7 +3,7 @@
 use nomadd_model::{AllocationId, Evaluation, EvaluationId, api_struct};
 
 api_struct! {
-    /// Writes evaluations; indexes and times are set by apply.
+    /// Writes evaluations; `State::apply` sets their indexes and times.
     pub struct EvaluationUpsert {
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }

@@ -10,10 +10,11 @@ use crate::key::NamespacedKey;
 api_struct! {
     /// Registers a new job or a new version. An unchanged specification creates no version.
     pub struct JobRegister {
-        /// Canonical and admitted; its indexes, version and status are set by apply.
+        /// The job with its defaults filled in, after the admission checks. `State::apply` sets its indexes, version
+        /// and status.
         pub job: Arc<Job> = "Job",
         pub submission: Option<JobSubmission> = "Submission",
-        /// An evaluation to write with it. Apply fills in the job indexes.
+        /// An evaluation to write with it. `State::apply` fills in the job indexes.
         pub evaluation: Option<Evaluation> = "Evaluation",
         /// The job modify index that the job must have; 0 means that it must not exist.
         pub enforce_index: Option<u64> = "EnforceIndex",

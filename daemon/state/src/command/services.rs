@@ -3,8 +3,8 @@
 use nomadd_model::{SharedStr, api_struct};
 
 api_struct! {
-    /// Removes one instance of either provider. The instance reappears when its client next reports the allocation's
-    /// services.
+    /// Removes one instance of either provider, `nomad` or `consul`. The instance reappears when its client next
+    /// reports the allocation's services.
     pub struct ServiceDelete {
         pub namespace: SharedStr = "Namespace",
         pub name: SharedStr = "Name",

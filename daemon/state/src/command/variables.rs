@@ -50,7 +50,7 @@ api_struct! {
         pub sealed: Ciphertext = "Sealed",
     }
 
-    /// Replaces ciphertexts without changing any value, index or time.
+    /// Re-encrypts ("reseals") secrets: replaces ciphertexts without changing any value, index or time.
     pub struct Reseal {
         pub variables: Vec<ResealEntry> = "Variables",
         pub csi_volumes: Vec<ResealEntry> = "CSIVolumes",
