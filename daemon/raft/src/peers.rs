@@ -9,7 +9,7 @@ use crate::membership::Server;
 
 /// Provides connections to other servers. A lookup is cheap and does not dial.
 pub trait Peers: Send + Sync + Debug {
-    /// The connection to a server. `bulk` selects the one for snapshots, which must use a separate socket. The Raft
-    /// thread drives both.
+    /// The connection to a server. `bulk` selects the one for snapshots, which must use a separate socket. The thread
+    /// that runs Raft polls both connections.
     fn connection(&self, server: &Server, bulk: bool) -> Arc<dyn Connection>;
 }

@@ -97,7 +97,7 @@ impl MembershipOverride {
 #[derive(Serialize, Deserialize)]
 struct RecoveredFile {
     through: u64,
-    /// The term of that entry. Early builds did not write it.
+    /// Early builds did not write the term.
     #[serde(default)]
     term: Option<u64>,
     servers: StoredServers,
@@ -112,8 +112,8 @@ fn read_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
     read_all(&*file).map_err(io_error("read", path))
 }
 
-/// Loads the override from `peers.json` or from an earlier recovery, if there is one. `last` is the last entry of the
-/// log and snapshot, and `known_membership` is the latest membership.
+/// Loads the override from `peers.json` or from an earlier recovery, if there is one. `last_log_id` is the last entry
+/// of the log and snapshot, and `known_membership` is the latest membership.
 pub(crate) fn load_override(
     disk: &dyn Disk,
     directory: &DataDir,

@@ -39,7 +39,8 @@ pub(crate) struct RestoreChunk {
 }
 
 impl RestoreChunk {
-    /// Decodes a chunk from a stored entry. Returns `None` for an ordinary command.
+    /// Decodes a chunk from a stored entry, which starts with an 8-byte timestamp. Returns `None` for an ordinary
+    /// command.
     pub(crate) fn decode(stored: &[u8]) -> Result<Option<Self>, String> {
         let Some((_, rest)) = stored.split_first_chunk::<8>() else { return Ok(None) };
         let Some((&CHUNK_MARKER, rest)) = rest.split_first() else { return Ok(None) };
@@ -80,7 +81,8 @@ pub(crate) enum ApplyError {
     Unreadable(String),
 }
 
-/// Collects the chunks of the restore in progress.
+/// Collects the chunks of the restore in progress: `in_flight` is its id, next offset and file. `command_set` is the
+/// newest numbered group of Raft commands that this server can apply.
 pub(crate) struct Spool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -108,8 +110,8 @@ impl Spool {
         self.in_flight.is_some()
     }
 
-    /// Applies a chunk. On the proposing server `prepared` supplies the decoded state. The last chunk, or an
-    /// out-of-sequence one, ends the restore.
+    /// Applies a chunk. On the proposing server the callback supplies the already decoded state for a restore id. The
+    /// last chunk, or an out-of-sequence one, ends the restore.
     pub(crate) fn apply_chunk(
         &mut self,
         chunk: RestoreChunk,

@@ -1,8 +1,11 @@
 //! Handles Raft RPCs from other servers: appends, votes, snapshots and control messages.
 //!
-//! Servers that must be excluded are rejected here with an explanation: one that was removed, one that lost its log, or
-//! one that duplicates another's id. openraft sees only the requests that pass. The handlers run on the agent's
-//! runtime, called by its RPC service.
+//! Servers that must be excluded (take no part in Raft) are rejected here with an explanation: one that was removed,
+//! one that lost its log, or one that duplicates another's id. openraft sees only the requests that pass. The handlers
+//! run on the agent's runtime, called by its RPC service.
+//!
+//! `Core` is the running openraft instance with its log. An `instance` number is random and identifies one run of a
+//! server process. A `stream` is one pipeline of appends.
 
 mod incoming;
 mod order;

@@ -1,5 +1,6 @@
-//! The state shared by the handle, the node, the network and the RPC handlers: this server's identity, the running
-//! openraft instance, what is known about peers, and whether this server is excluded.
+//! The state shared by the public `Raft` handle, the Raft thread, the network and the RPC handlers: this server's
+//! identity, the running openraft instance, what is known about peers, and whether this server is excluded, that is,
+//! takes no part in Raft because it was removed or its data was lost or copied.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -57,7 +58,7 @@ pub(crate) struct NodeShared {
     leadership_transfer: Mutex<Option<(u64, Instant)>>,
     /// The last contact with the leader. For a former leader, its last contact with a quorum.
     last_contact_at: Mutex<Option<Instant>>,
-    /// Wakes the compaction.
+    /// Notified as the log grows, to wake log compaction.
     pub(crate) growth_notify: Arc<Notify>,
     /// How often Raft was restarted after a failure.
     pub(crate) restarts: AtomicU64,
@@ -70,7 +71,7 @@ pub(crate) struct NodeShared {
     pub(crate) discovered_addresses: ArcSwap<BTreeMap<ServerId, (Server, Server)>>,
     /// The newest entry that a server acknowledged to this one, and in which term.
     acknowledged: Mutex<HashMap<ServerId, (u64, Option<LogId>)>>,
-    /// Numbers the streams of appends.
+    /// Numbers the pipelines ("streams") of appends.
     pub(crate) stream_counter: AtomicU64,
     /// Reorders incoming appends.
     pub(crate) append_order: AppendOrder,
@@ -251,7 +252,7 @@ impl NodeShared {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).remove(&server);
     }
 
-    /// Runs blocking work off the reactor, or inline in a simulation.
+    /// Runs blocking work off the async runtime, or on the calling thread in deterministic tests.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -46,14 +46,14 @@ pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershi
 pub(crate) type Membership = openraft::Membership<ServerId, Server>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<RaftTypes>;
 
-/// A command that waits for the apply thread.
+/// A command and its timestamp, until the thread that applies entries takes them.
 type DecodedCommand = Mutex<Option<(Time, Command)>>;
 
 /// A command in the log. The proposer encodes it once and also keeps the decoded value for its own apply thread.
 /// Entries read from disk have only the encoding.
 #[derive(Clone)]
 pub(crate) struct Proposal {
-    /// `{now, command}` in the stored encoding.
+    /// The timestamp and the command, encoded as they are in the log.
     pub(crate) stored: Bytes,
     decoded: Option<Arc<DecodedCommand>>,
 }

@@ -1,6 +1,8 @@
-//! Watches on state keys, for blocking queries and the leader's loops.
+//! Watches on state keys, for blocking queries and the leader's background loops. A key names a whole table or a single
+//! object.
 //!
-//! Watchers are sharded by key hash, so that the apply thread wakes exactly the watchers of a changed key.
+//! Watchers are sharded by key hash, so that the thread that applies Raft entries wakes exactly the watchers of a
+//! changed key.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;

@@ -179,7 +179,7 @@ pub(crate) enum ControlMessage {
         #[serde(rename = "head")]
         header: Header,
     },
-    /// Tells a server that it is excluded, and why.
+    /// Tells a server that it is excluded (must take no part in Raft), and why.
     #[serde(rename = "Out")]
     Exclude {
         #[serde(rename = "head")]

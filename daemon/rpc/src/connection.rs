@@ -1,4 +1,4 @@
-//! The connection to a server: calls, server-push subscriptions and tunnels.
+//! The connection to a server: calls, server-push subscriptions and tunnels (duplex byte streams that carry HTTP).
 //!
 //! [`InProcess`] connects the client and server of one agent. It still carries encoded bytes, so that it behaves like a
 //! network connection.

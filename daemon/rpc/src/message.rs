@@ -192,7 +192,7 @@ api_struct! {
         pub index: u64 = "Index",
     }
 
-    /// A server without root keys asks for them, wrapped for its public key.
+    /// A server without the keyring's root keys asks for them, wrapped (encrypted) for its public key.
     pub struct KeyringWrapRequest {
         pub server: NodeId = "Server",
         /// The server's ephemeral public wrapping key; empty if `wrapped` is set.
@@ -214,7 +214,7 @@ api_struct! {
         pub wrapped: Bytes = "Wrapped",
     }
 
-    /// Asks a server whether it holds a node's control stream.
+    /// Asks a server whether it holds a node's control stream (see `NodeControlRequest`).
     pub struct NodeConnectionRequest {
         pub node_id: NodeId = "NodeID",
         /// If set, the server also probes this `HOST:PORT`.

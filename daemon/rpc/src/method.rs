@@ -66,10 +66,11 @@ methods! {
     NodeEvents = "node-events", Call, Node, MEDIUM_REQUEST;
     /// A subscription: `NodeAllocationsRequest` → a stream of `NodeAllocations`.
     NodeAllocations = "node-allocations", Subscription, Node, SMALL_REQUEST;
-    /// A subscription: `NodeControlRequest` → a stream of `NodeControlMessage`; it is how servers reach a node.
+    /// A subscription: `NodeControlRequest` → a stream of `NodeControlMessage`. Servers reach a node over this "control
+    /// stream".
     NodeControl = "node-control", Subscription, Node, SMALL_REQUEST;
-    /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. A plugin may take longer than the call
-    /// timeout.
+    /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. It is not a call, because a volume plugin may
+    /// take longer than the call timeout.
     VolumeRelay = "volume-relay", Subscription, Server, SMALL_REQUEST;
     /// Raft's AppendEntries, encoded by the `raft` crate.
     RaftAppend = "raft-append", Call, Server, LARGE_REQUEST;
@@ -102,7 +103,7 @@ methods! {
     /// `NodeUnresponsiveRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or stopped
     /// responding.
     NodeUnresponsive = "node-silent", Call, Server, SMALL_REQUEST;
-    /// A subscription: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
+    /// A subscription to a service or variable: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
     NodeWatch = "node-watch", Subscription, Node, SMALL_REQUEST;
     /// `VolumeClaimRequest` → `VolumeClaimResponse`.
     VolumeClaim = "volume-claim", Call, Node, SMALL_REQUEST;
@@ -110,12 +111,13 @@ methods! {
     VolumeRelease = "volume-release", Call, Node, SMALL_REQUEST;
     /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the request.
     NodeVolumeResult = "node-volume-result", Call, Node, MEDIUM_REQUEST;
-    /// A subscription: `hosts::Credentials` → a stream of `hosts::ServerPush`: the keys of the host pool, and requests to
-    /// probe a host.
+    /// A subscription: `hosts::Credentials` → a stream of `hosts::ServerPush`: the encryption keys of the gossip pool
+    /// of all agents, and requests to probe a host.
     NodeGossip = "node-gossip", Subscription, Node, SMALL_REQUEST;
-    /// `hosts::WitnessReport` → `Acknowledged`; sent to the server that requested the probe.
+    /// `hosts::WitnessReport` → `Acknowledged`: a witness, an agent that probed a suspect host for the leader, reports
+    /// to the server that requested the probe.
     NodeWitness = "node-witness", Call, Node, SMALL_REQUEST;
-    /// `hosts::Credentials` → `Vec<Host>`: the hosts that this server knows.
+    /// `hosts::Credentials` → `Vec<Host>`: the members of that gossip pool that this server knows.
     NodeHosts = "node-hosts", Call, Node, SMALL_REQUEST;
     /// `hosts::WitnessRequest` → `Vec<hosts::Observation>`: the nodes connected to this server probe a host.
     WitnessRelay = "witness-relay", Call, Server, SMALL_REQUEST;

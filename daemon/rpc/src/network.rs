@@ -43,7 +43,7 @@ pub enum TrafficClass {
     Raft,
     /// All other short calls.
     SmallRpcs,
-    /// Snapshots, tunnels with files and logs.
+    /// Snapshots, and tunnels (byte streams that carry HTTP) with files and logs.
     Bulk,
 }
 
@@ -66,9 +66,9 @@ pub struct Limits {
     pub max_calls: usize,
     /// Subscriptions and tunnels at a listener; more are `Busy`.
     pub max_streams: usize,
-    /// Subscriptions to data (`Method::NodeWatch`) at a listener; more are `Busy`.
+    /// Subscriptions to services and variables (`Method::NodeWatch`) at a listener; more are `Busy`.
     pub max_watches: usize,
-    /// Subscriptions to data per address, at the dialer; more are refused.
+    /// Subscriptions to services and variables per address, at the dialer; more are refused.
     pub max_watches_per_connection: usize,
     /// Connections at a listener.
     pub max_connections: usize,
@@ -235,7 +235,7 @@ impl Network {
     }
 }
 
-/// Runs HTTP/2's futures as tasks of the agent.
+/// Runs HTTP/2's futures as async tasks of the agent.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskExecutor(pub(crate) Runtime);
 

@@ -76,7 +76,7 @@ impl Tls {
     pub(crate) fn current(&self) -> Option<Arc<RustlsConfigs>> {
         self.current.load_full()
     }
-    /// The trust handle for a new connection. Call this before `current`.
+    /// The signal that tells a new connection to close because a CA was removed. Call this before `current`.
     pub(crate) fn trust(&self) -> Arc<TrustStore> {
         self.roots.trust()
     }
@@ -141,7 +141,7 @@ impl Https {
         roots.replace(trusted_roots);
         Ok(Self { current: ArcSwap::new(config), client_auth, roots })
     }
-    /// The configuration and trust handle for a new connection.
+    /// The configuration for a new connection, and the signal that tells it to close because a CA was removed.
     pub fn config(&self) -> (Arc<ServerConfig>, Arc<TrustStore>) {
         let trust = self.roots.trust();
         (self.current.load_full(), trust)

@@ -22,7 +22,8 @@ pub(crate) const TUNNEL_BUFFER: usize = 64 << 10;
 pub enum TunnelHello {
     /// The caller wants to use the callee's HTTP API.
     Http,
-    /// A node opens the tunnel that the server requested over the control stream. The node serves HTTP on it.
+    /// A node opens the tunnel that the server requested over the control stream, the node's standing subscription to
+    /// server requests. The node serves HTTP on it.
     Reverse {
         /// The id from `NodeControlMessage::OpenTunnel`.
         id: [u8; 16],
@@ -43,8 +44,8 @@ pub enum NodeControlMessage {
     },
     /// A keepalive.
     Ping,
-    /// Asks the node to run an operation and reply with `Method::NodeVolumeResult`. Sent only to nodes that advertise
-    /// the feature.
+    /// Asks the node to run a volume operation and reply with `Method::NodeVolumeResult`. Sent only to nodes that
+    /// advertise the feature.
     Volume {
         /// The request id.
         id: [u8; 16],

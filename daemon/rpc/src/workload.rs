@@ -1,4 +1,5 @@
-//! The messages that nodes send on behalf of their tasks: subscriptions to data, identities, KV and volume claims.
+//! The messages that nodes send on behalf of their tasks: subscriptions to services and variables, workload identities,
+//! the key/value store (KV) and volume claims.
 
 use std::collections::BTreeMap;
 
@@ -98,7 +99,8 @@ api_struct! {
         pub volume_id: SharedStr = "VolumeID",
     }
 
-    /// A server asks the one that holds a node's control stream to have the node run an operation.
+    /// A server asks the one that holds a node's control stream (the node's standing subscription to server requests)
+    /// to have the node run a volume operation.
     pub struct VolumeRelayRequest {
         pub node_id: NodeId = "NodeID",
         pub operation: Option<VolumeOperation> = "Operation",

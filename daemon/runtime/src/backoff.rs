@@ -1,6 +1,6 @@
 //! Capped exponential backoff for retry loops.
 //!
-//! Jitter comes from [`RandomSource`], so a simulation sees the same delays in every run.
+//! Jitter comes from [`RandomSource`], so a test with a fixed seed sees the same delays in every run.
 
 use std::time::Duration;
 

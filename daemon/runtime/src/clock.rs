@@ -1,6 +1,6 @@
-//! The wall clock in nanoseconds: the system's, or a manual one for simulations.
+//! The wall clock in nanoseconds: the system's, or a manual one for deterministic tests.
 //!
-//! The clock only reads the time. Sleeps and timeouts use `tokio::time`, which a simulation pauses.
+//! The clock only reads the time. Sleeps and timeouts use `tokio::time`, which those tests pause.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};

@@ -1,4 +1,5 @@
-//! Finds the agent's helper binaries (`nomadd-executor`, `nomadd-launcher`, `nomadd-image`).
+//! Finds the agent's helper binaries: `nomadd-executor` (monitors one task), `nomadd-launcher` (creates containers) and
+//! `nomadd-image` (handles container images).
 //!
 //! Helpers run with the agent's privileges, so a file that another user could replace is never used.
 

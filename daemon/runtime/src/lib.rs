@@ -1,7 +1,7 @@
-//! The process environment, real or simulated: clock, random source, task registry, blocking pool and logging.
+//! The process environment, real or simulated: clock, random source, async task registry, blocking pool and logging.
 //!
 //! Crates that do I/O take a [`Runtime`] and never call the system clock, the random source or `tokio::spawn` directly,
-//! so that they can run in the deterministic simulation.
+//! so that they can run in deterministic whole-cluster tests in virtual time.
 
 mod backoff;
 pub mod clock;
@@ -26,7 +26,7 @@ pub struct Runtime {
     pub clock: Clock,
     /// The source of random numbers and ids.
     pub random: RandomSource,
-    /// The registry of long-lived tasks.
+    /// The registry of long-lived async tasks.
     pub tasks: Tasks,
     /// Runs computations and blocking work.
     pub pool: Pool,
@@ -43,7 +43,8 @@ impl Runtime {
         }
     }
 
-    /// A simulated environment: a manual clock, random source derived from `seed`, and blocking work run inline.
+    /// A simulated environment: a manual clock, random source derived from `seed`, and blocking work run on the calling
+    /// thread.
     pub fn simulated(seed: u64) -> Self {
         Self {
             clock: Clock::manual(),

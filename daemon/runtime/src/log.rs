@@ -1,4 +1,4 @@
-//! Logging: one line per event in Nomad's format, and a bounded broadcast channel for `monitor`.
+//! Logging: one line per event in Nomad's format, and a bounded broadcast channel for the `monitor` command.
 //!
 //! The level can be changed while the agent runs (SIGHUP). `log/file.rs` rotates log files.
 

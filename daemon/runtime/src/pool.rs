@@ -18,7 +18,7 @@ impl Pool {
     pub fn with_threads(max: usize) -> Self {
         Self(Some(Arc::new(Semaphore::new(max.max(1)))))
     }
-    /// A pool that runs work on the calling thread, for simulations.
+    /// A pool that runs work on the calling thread, for deterministic tests.
     pub fn inline() -> Self {
         Self(None)
     }

@@ -1,6 +1,6 @@
-//! Random numbers and ids: seeded by the system, or a fixed sequence for simulations.
+//! Random numbers and ids: seeded by the system, or a fixed sequence for deterministic tests.
 //!
-//! Not for secrets: keys come from `ring`.
+//! Not for secrets: keys come from the `ring` crate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,7 @@ impl RandomSource {
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
     }
-    /// Sixteen bytes for an id (`EvaluationId::from_random(seeds.id())`).
+    /// Sixteen bytes for an id (`EvaluationId::from_random(random.id())`).
     pub fn id(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.next_u64().to_le_bytes());

@@ -1,4 +1,5 @@
-//! The registry of long-lived async tasks. A task's kind determines whether its exit is fatal.
+//! The registry of long-lived async tasks. A task's kind determines whether its exit is fatal. "Task" means a tokio
+//! task unless it says Nomad task.
 //!
 //! Code spawns tasks here instead of calling `tokio::spawn`, so that shutdown can cancel and await them all.
 
@@ -31,7 +32,7 @@ pub enum TaskKind {
     RpcListener,
     /// One connection with another agent, dialled or accepted.
     RpcConnection,
-    /// One call, subscription or tunnel of such a connection.
+    /// One call, subscription or tunnelled byte stream of such a connection.
     RpcStream,
     /// A task of the Raft node.
     Raft,
@@ -43,13 +44,13 @@ pub enum TaskKind {
     PlanApplier,
     /// The client's stream with a server.
     ClientStream,
-    /// The client's loop.
+    /// The client's main loop.
     ClientLoop,
     /// An allocation's runner.
     AllocationRunner,
-    /// A task's runner.
+    /// A Nomad task's runner.
     TaskRunner,
-    /// Watches a process that a task runs.
+    /// Watches a process that a Nomad task runs.
     Supervision,
     /// Serves a long-running request, such as a stream or an exec session.
     Request,

@@ -58,7 +58,7 @@ fn bench_speed() {
     }
 }
 
-/// The cost per placement, compared with the logarithm of the fleet size.
+/// The cost per placement, compared with the logarithm of the number of nodes.
 fn bench_growth() {
     for constrained in [false, true] {
         let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
@@ -69,7 +69,7 @@ fn bench_growth() {
             };
             let (single_nanos, double_nanos) = (nanos(COUNT), nanos(2 * COUNT));
             let cost = median(&single_nanos) / COUNT as f64;
-            // The difference excludes the fixed cost of scanning the fleet.
+            // The difference excludes the fixed cost of scanning all nodes.
             let marginal = (median(&double_nanos) - median(&single_nanos)) / COUNT as f64;
             if nodes == 500 {
                 (base, base_marginal) = (cost, marginal);
@@ -104,7 +104,7 @@ fn print_result(name: &str, unit: &str, better: &str, samples: &[f64], value: f6
     );
 }
 
-/// A fleet of four sizes, three datacenters, some racks, filled to different degrees.
+/// A cluster with nodes of four sizes, three datacenters, some racks, filled to different degrees.
 fn fleet_fixture(nodes: usize) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.add_nodes(nodes, configure_node);
@@ -162,12 +162,13 @@ fn placement_rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
             outcome.plan.as_ref().map_or(0, |plan| plan.placements.iter().map(|batch| batch.placements.len()).sum());
         assert_eq!(placed as i64, count, "every allocation is placed");
         rates.push(count as f64 / seconds);
-        // The fleet would be full after some rounds otherwise.
+        // The cluster would be full after some rounds otherwise.
         if round % 5 == 0 {
             fixture.apply_outcome(&outcome);
         }
     }
-    // The first evaluation builds the fleet, which later ones reuse, so it is dropped.
+    // The first evaluation builds the scheduler's cached table of nodes (the "fleet"), which later ones reuse, so its
+    // rate is dropped.
     rates.split_off(1)
 }
 

@@ -1,7 +1,8 @@
-//! A task group's requirements, parsed once per evaluation: constraints, resources, ports, volumes and devices.
+//! A task group's requirements (its "ask"), parsed once per evaluation: constraints, resources, ports, volumes and
+//! devices.
 //!
-//! This is plain data derived from the job. `feasible` checks it against nodes, `rank` scores nodes with it, and
-//! `offer` assigns the resources.
+//! This is plain data derived from the job. The `feasible` module checks it against nodes, `rank` scores nodes with it,
+//! and `offer` assigns the resources. A `Target` is one side of a constraint: a node property or a literal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub struct Rule {
     pub predicate: Predicate,
     /// `left operator right`, as placement metrics show it.
     pub text: String,
-    /// Whether the result can differ between nodes of one class.
+    /// Whether the result can differ between nodes of one computed class.
     pub is_unique: bool,
 }
 
@@ -98,7 +99,7 @@ pub struct Ask<'a> {
     pub job: &'a Job,
     /// The group.
     pub group: &'a TaskGroup,
-    /// CPU of the tasks without reserved cores, memory with secrets, and the shared disk.
+    /// CPU of the tasks without reserved cores, memory including the secrets directory, and the shared disk.
     pub amount: ResourceAmount,
     /// The number of cores to reserve exclusively.
     pub cores: usize,
@@ -126,7 +127,7 @@ pub struct Ask<'a> {
     pub host_volumes: Vec<&'a VolumeRequest>,
     /// The CSI plugins that have a healthy controller; empty unless the group has a CSI volume.
     pub csi_controllers: BTreeSet<String>,
-    /// The features that a node must advertise.
+    /// The features that a node must advertise, because clients of earlier releases lack them.
     pub features: Vec<Feature>,
     /// Devices by task.
     pub devices: Vec<(&'a SharedStr, &'a RequestedDevice)>,

@@ -1,7 +1,7 @@
 //! Constraint operators: evaluation and validation of `left operator right`.
 //!
-//! The right side is parsed once (`Predicate::parse`) and then checked against many nodes. `target` resolves the values.
-//! `distinct_hosts` and `distinct_property` depend on allocations and are in `feasible::distinct`.
+//! The right side is parsed once (`Predicate::parse`) and then checked against many nodes. The `target` module resolves
+//! the values. `distinct_hosts` and `distinct_property` depend on allocations and are in `feasible::distinct`.
 
 use std::cmp::Ordering;
 
@@ -51,7 +51,7 @@ pub enum Predicate {
     Order(Comparison),
     /// Version requirements; `None` when the right side is only known per node or does not parse.
     Version {
-        /// SemVer 2.0 precedence instead of the loose rules.
+        /// SemVer 2.0 precedence (`semver`) instead of the looser rules of the `version` operator.
         strict: bool,
         /// The parsed right side.
         requirements: Option<Requirements>,

@@ -11,7 +11,7 @@ pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
     state.dependency_gates(job).statuses
 }
 
-/// Decides which groups of one job may be placed.
+/// Decides which groups of one job may be placed. `DependencyGates` holds the state of each `depends_on` block.
 pub(crate) struct DependencyGate {
     gates: DependencyGates,
     /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed itself.

@@ -1,7 +1,7 @@
-//! Device matching and assignment.
+//! Device matching and assignment. A "group" here is a node's device instances of one vendor, type and name.
 //!
-//! `feasible` checks that a node has enough healthy devices. `offer` assigns free instances according to their
-//! affinities.
+//! The `feasible` module checks that a node has enough healthy devices. The `offer` module assigns free instances
+//! according to their affinities.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

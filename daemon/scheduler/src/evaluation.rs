@@ -202,8 +202,8 @@ impl<'a> EvaluationReport<'a> {
                 FollowUpKind::Disconnect => Trigger::MaxDisconnectTimeout,
                 FollowUpKind::ClientStop => Trigger::RetryFailedAlloc,
             };
-            // This is not linked through `next_eval`, because a monitor would follow the link and wait until the
-            // evaluation is due.
+            // This is not linked through `next_eval`, because the CLI's evaluation monitor would follow the link and
+            // wait until the evaluation is due.
             created.push(Evaluation {
                 wait_until: due_at,
                 status_description: text::DELAYED.into(),

@@ -1,7 +1,8 @@
-//! Feasibility: filters the nodes that can run a group, regardless of free resources.
+//! Feasibility: filters the nodes that can run a group, regardless of free resources. `Ask` is the group's parsed
+//! requirements, and `Fleet` the scheduler's cached table of nodes.
 //!
-//! Checks run once per node class. Only unique attributes and device health are checked per node. The reasons use
-//! Nomad's wording, because placement metrics and `job why` show them.
+//! Checks run once per class: nodes that differ only in unique attributes. Only those attributes and device health are
+//! checked per node. The reasons use Nomad's wording, because placement metrics and the `job why` command show them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Checks whether a running allocation can stay on its node under a new job version.
+//!
+//! `Ask` is the group's parsed requirements. `Placer` holds an evaluation's placement state, including the `fleet`: the
+//! cached table of nodes, with one row per node.
 
 use nomadd_model::{Allocation, Node};
 use nomadd_state::ResourceFootprint;

@@ -1,7 +1,9 @@
-//! The fleet: all nodes as dense rows sorted by ID, updated incrementally from state to state.
+//! The fleet: all nodes as dense rows sorted by ID, updated incrementally from one snapshot of the cluster state to the
+//! next.
 //!
-//! Each worker caches one between evaluations, so an evaluation only pays for the nodes that changed. An evaluation
-//! borrows the rows, modifies them, and reverts its changes with `revert`.
+//! Each scheduler worker caches one between evaluations, so an evaluation only pays for the nodes that changed. An
+//! evaluation borrows the rows, modifies them, and reverts its changes with `revert`. An ask is the resources that one
+//! allocation requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ pub struct Row {
     pub allocations: u32,
     /// The maximum number of allocations; 0 means no limit.
     pub max_allocations: u32,
-    /// Its class.
+    /// The index of its [`Class`].
     pub class: u32,
     /// Ready, eligible and not draining.
     pub ready: bool,
@@ -104,7 +106,7 @@ pub struct Fleet {
 #[derive(Debug, Default, Clone)]
 pub struct Buffers {
     u32_buffers: Vec<Vec<u32>>,
-    /// Buffers for ranking index entries.
+    /// Buffers for the entries of the index that ranks nodes by score.
     pub entries: Vec<Vec<Entry>>,
 }
 

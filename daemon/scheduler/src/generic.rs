@@ -1,4 +1,7 @@
 //! The scheduler for service and batch jobs: reconciles each group and places the missing allocations.
+//!
+//! `Fleet` is the cached table of nodes, with one row per node. `Ask` is a group's parsed requirements. `Placer` holds
+//! the placement state of the evaluation, and `PlacementRun` that of one group.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -114,7 +117,8 @@ pub(crate) fn process(
                 && let Some(baseline_job) = state.job_version(&job.namespace, &job.id, baseline.version)
                 && let Some(group) = baseline_job.group(&name)
             {
-                // The earlier version uses its own datacenters and node pool.
+                // While canaries await promotion, the earlier version (the baseline) keeps the group at its count. It
+                // uses its own datacenters and node pool.
                 let saved_ready_nodes =
                     std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, baseline_job));
                 let (ask, deployment_id) = (&Ask::new(baseline_job, group, state), baseline.deployment);
@@ -145,7 +149,7 @@ pub(crate) fn process(
             .place(destructive, to_place);
         }
     }
-    // Every evaluation links to the job's newest deployment, so that a monitor can follow it.
+    // Every evaluation links to the job's newest deployment, so that the CLI can follow it.
     if let Some((latest, job)) = latest_deployment.zip(job.as_deref())
         && latest.job_create_index == job.create_index
     {

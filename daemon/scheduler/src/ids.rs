@@ -11,7 +11,7 @@ pub struct Random {
     state: [u64; 4],
     /// The number of allocation IDs generated so far.
     allocation_count: u32,
-    /// The two-byte prefix that clustered IDs share, and the starting value of the next two bytes.
+    /// The two-byte prefix that the IDs of a large evaluation share, and the starting value of the next two bytes.
     cluster_prefix: [u16; 2],
 }
 
@@ -68,8 +68,8 @@ impl Random {
     }
 
     /// Generates an allocation ID. The IDs of a large evaluation share a prefix, so that inserting them touches few
-    /// tree nodes on every server. Their eight-digit short forms are unique within the evaluation, and collide with
-    /// others no more often than random IDs do.
+    /// nodes of the state's ordered maps on every server. Their eight-digit short forms are unique within the
+    /// evaluation, and collide with others no more often than random IDs do.
     pub fn allocation_id(&mut self) -> AllocationId {
         let mut id = self.id();
         let number = self.allocation_count;

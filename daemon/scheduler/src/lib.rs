@@ -1,7 +1,7 @@
 //! The scheduler: decides where allocations run, and what changes when a job or node changes.
 //!
 //! `process` is a pure function of a state, an evaluation, a time and a seed. The server's workers call it on the
-//! compute pool. It never writes state, and `apply` rechecks its plans.
+//! thread pool for CPU-heavy work. It never writes state, and the plan applier rechecks its plans.
 
 use nomadd_model::{Evaluation, EvaluationStatus, Plan, PlanAnnotations, SharedStr, Time, Trigger};
 use nomadd_state::State;
@@ -77,7 +77,8 @@ pub fn process(state: &State, evaluation: &Evaluation, context: &Context) -> Out
     Scheduler::default().process(state, evaluation, context)
 }
 
-/// A scheduler that caches the fleet between evaluations. Each worker has one. Its results equal those of `process`.
+/// A scheduler that caches its table of nodes (the fleet) between evaluations. Each worker has one. Its results equal
+/// those of `process`.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     fleet: Fleet,

@@ -1,4 +1,5 @@
-//! Writes snapshots, in the background or on request, and restores one on a single server.
+//! Writes Raft snapshots, in the background or on request, and restores one on a single server. `Core` is the running
+//! openraft instance with its log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,8 @@ impl RaftNode {
     pub(super) fn compact(&mut self, core: &Arc<Core>) {
         let appended = core.log.appended_bytes();
         let applied = self.shared.published.applied.load_full();
-        // A snapshot cannot hold a partial restore, so none is taken until the restore ends.
+        // A snapshot cannot hold a half-replicated `operator snapshot restore`, so none is taken until the restore
+        // ends.
         if applied.restoring || self.compacting.swap(true, Ordering::SeqCst) {
             return;
         }

@@ -1,4 +1,8 @@
-//! Publishes the leadership and membership, and transfers leadership before a shutdown or when the disk is nearly full.
+//! Publishes the leadership and membership to the rest of this process, and transfers leadership before a shutdown or
+//! when the disk is nearly full.
+//!
+//! `Core` is the running openraft instance with its log. An excluded server takes no part in Raft, because it was
+//! removed or its data was lost or copied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,8 +42,8 @@ impl RaftNode {
         self.publish_membership(core, &metrics, is_leader);
         if is_leader && is_caught_up && self.peers_file_applied {
             self.peers_file_applied = false;
-            // Write the recovered membership as a new entry, so that all servers learn it, including those that were
-            // left out.
+            // Write the membership from `peers.json` (the operator's recovery from quorum loss) as a new entry, so that
+            // all servers learn it, including those that were left out.
             let raft = core.raft.clone();
             let nodes = metrics.membership_config.membership().nodes().map(|(id, server)| (*id, server.clone()));
             let nodes = openraft::ChangeMembers::SetNodes(nodes.collect());
@@ -159,8 +163,8 @@ impl RaftNode {
         }
         self.shared.membership_index.store(membership_index, Ordering::Relaxed);
         if **self.shared.servers.load() != servers {
-            // Forget discovered addresses once the membership changes, so that they do not apply again if a server
-            // moves back.
+            // Addresses discovered while there was no leader override the recorded ones. Forget them once the
+            // membership changes, so that they do not apply again if a server moves back.
             let mut still_discovered = BTreeMap::clone(&self.shared.discovered_addresses.load());
             still_discovered.retain(|id, addresses| servers.get(id) == Some(&addresses.0));
             self.shared.discovered_addresses.store(Arc::new(still_discovered));

@@ -53,7 +53,7 @@ impl RaftNode {
     }
 
     /// Opens the log and starts openraft. On return a single voter is the leader. `is_first_start` is false for a
-    /// restart within the process.
+    /// restart within the process. A server whose log was lost starts excluded: it takes no part in Raft.
     pub(super) async fn start(&mut self, is_first_start: bool) -> Result<(RunningNode, RecoveryInfo), OpenError> {
         let published = Arc::clone(&self.shared.published);
         let salt = self.config.runtime.random.next_u64() as u32;
@@ -174,7 +174,8 @@ impl RaftNode {
         Ok((RunningNode { core, writer, fsm_dropped }, recovery))
     }
 
-    /// Applies a new `peers.json`: rewrites the snapshot with its membership, then renames the file.
+    /// Applies a new `peers.json`, the operator's recovery from quorum loss: rewrites the snapshot with its membership,
+    /// then renames the file.
     async fn recover(&mut self, membership_override: &MembershipOverride) -> Result<(), OpenError> {
         let previous = self.shared.published.applied.load_full();
         if previous.last_log_id.is_some() {
@@ -270,8 +271,8 @@ impl RaftNode {
             enable_pre_vote: Some(true),
             // A restarted leader has lost its unsynced entries, so it must not continue in the same term.
             enable_leader_restore: Some(false),
-            // `network` detects and excludes a follower that really lost acknowledged entries. Any other reversion is a
-            // response that a newer one overtook, so the leader probes again instead of failing.
+            // The `network` module detects and excludes a follower that really lost acknowledged entries. Any other
+            // reversion is a response that a newer one overtook, so the leader probes again instead of failing.
             allow_log_reversion: Some(true),
             // A single voter needs no heartbeats or election timer, so it never wakes while idle.
             enable_tick: !is_only_voter,

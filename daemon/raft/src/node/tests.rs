@@ -1,4 +1,4 @@
-//! The node with a log that it cannot apply or a slow disk, and the metrics that it emits.
+//! Tests a Raft server with a log that it cannot apply or a slow disk, and the metrics that it emits.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -92,7 +92,7 @@ impl Recorder for MetricNames {
 async fn writes_and_elections_use_nomads_metric_names() {
     let names = MetricNames::default();
     let _recorder = metrics::set_default_local_recorder(&names);
-    let scratch = TempDir::new("told");
+    let scratch = TempDir::new("metrics");
     // A simulated runtime does all work on this thread, the only one that the recorder sees.
     let runtime = Runtime::simulated(1);
     let config = Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, runtime);

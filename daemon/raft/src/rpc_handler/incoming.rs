@@ -41,7 +41,7 @@ enum TransferState {
     Failed(String),
 }
 
-/// Stores a chunk and returns the offset that is needed next.
+/// Stores a chunk and returns the offset that is needed next. `core` is the running openraft instance with its log.
 pub(super) async fn receive_chunk(
     shared: &Arc<NodeShared>,
     core: &Arc<Core>,

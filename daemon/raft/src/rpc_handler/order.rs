@@ -1,4 +1,5 @@
-//! Reorders pipelined appends that arrived out of order.
+//! Reorders pipelined Raft AppendEntries requests that arrived out of order. A stream is one pipeline of them, numbered
+//! in sequence.
 //!
 //! This is only an optimization: openraft would respond to an early append with a conflict, and the leader would
 //! resend.

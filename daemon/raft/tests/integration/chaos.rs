@@ -13,7 +13,7 @@ use crate::support::{upsert_with_description, wait_until};
 const ROUNDS: u64 = 12;
 const WRITERS: u64 = 4;
 
-/// The value of a writer's key: the highest number written to it.
+/// The value of a writer's key (a namespace's name): the highest number written to its description.
 fn value(raft: &Raft, key: &str) -> u64 {
     raft.state().namespace(key).and_then(|found| found.description.parse().ok()).unwrap_or(0)
 }

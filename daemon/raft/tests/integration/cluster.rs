@@ -71,7 +71,7 @@ impl Link {
 #[async_trait::async_trait]
 impl Connection for Link {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
-        assert_eq!(self.bulk, method == Method::RaftSnapshot, "snapshots and nothing else go over the bulk connection");
+        assert_eq!(self.bulk, method == Method::RaftSnapshot, "only snapshots use the separate bulk connection");
         let counter = if self.bulk { &self.links.bulk_bytes } else { &self.links.consensus_bytes };
         counter.fetch_add(request.len() as u64, Ordering::Relaxed);
         if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.bandwidth.load(Ordering::Relaxed)) {
@@ -119,7 +119,7 @@ pub struct Cluster {
     pub links: Arc<Links>,
     pub nodes: Vec<Node>,
     pub configure: fn(&mut Config),
-    /// The simulation seed. Every single-threaded test is a simulation.
+    /// The random seed of a deterministic test in virtual time. Every test on a single-threaded runtime is one.
     pub simulation_seed: Option<u64>,
 }
 
@@ -261,7 +261,8 @@ impl Cluster {
         }
         panic!("no leader was elected");
     }
-    /// Retries a write through the current leader until it succeeds, and returns how long that took.
+    /// Creates the namespace `name` through the current leader, retrying until it succeeds, and returns how long that
+    /// took.
     pub async fn write(&self, name: &str) -> Duration {
         let (started, mut timeout) = (Instant::now(), Duration::from_millis(500));
         loop {

@@ -32,7 +32,7 @@ fn small_config(directory: &Path, durability: Durability) -> Config {
     config
 }
 
-/// The value of a writer's key: the highest number written to it.
+/// The value of a writer's key (a namespace's name): the highest number written to its description.
 fn value(raft: &Raft, key: &str) -> Option<u64> {
     raft.state().namespace(key).and_then(|found| found.description.parse().ok())
 }

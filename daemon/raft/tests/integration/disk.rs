@@ -1,4 +1,5 @@
-//! A failing or full disk: writes return errors, reads continue, and writes resume after recovery.
+//! A failing or full disk: writes return errors, reads continue, and writes resume after recovery. Each test write
+//! (`upsert`) creates a namespace.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

@@ -1,4 +1,8 @@
-//! Tests of the public API on a real disk: acknowledged writes survive every failure.
+//! Tests of the public API on a real disk: acknowledged writes survive every failure. Each test write (`upsert`)
+//! creates a namespace.
+//!
+//! A command set is a numbered group of Raft commands, enabled ("raised") once all servers support it. `Rehearsal` is a
+//! test-only command that stands for one from the next release's set.
 
 #![expect(clippy::unwrap_used, reason = "tests panic on failure")]
 

@@ -1,6 +1,8 @@
-//! Membership: adding, promoting, removing, moving and excluding servers.
+//! Membership: adding, promoting, removing, moving and excluding servers. An excluded server takes no part in Raft,
+//! because it was removed or its data was lost or copied.
 //!
 //! Tests that address one server as the leader run in virtual time, where delays cannot cost it the leadership.
+//! `cluster.write(name)` creates a namespace through the leader.
 
 use nomadd_raft::{Bootstrap, MembershipError, OpenError, PeerHealth, Raft, Server};
 
@@ -149,7 +151,7 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
     let old_id = cluster.nodes[lost].raft().id();
-    wait_until("its member file exists", || cluster.nodes[lost].directory.0.join("member").exists()).await;
+    wait_until("the file that marks it as a member exists", || cluster.nodes[lost].directory.0.join("member").exists()).await;
 
     // Only the log is lost, which leaves the same id with an empty log.
     cluster.stop(lost).await;
@@ -338,8 +340,8 @@ async fn servers_that_all_moved_elect_a_leader_with_discovered_addresses() {
     }
     cluster.wait_applied_everywhere("there").await;
 
-    // A discovered address applies only until a leader records another one, even if the server returns to its first
-    // address.
+    // An address discovered without a leader overrides the recorded one only until a leader records another, even if
+    // the server returns to its first address.
     let moved = (leader + 1) % 3;
     for (address, name) in [("m9:4647".to_owned(), "elsewhere"), (format!("s{moved}:4647"), "back")] {
         cluster.stop(moved).await;

@@ -1,4 +1,7 @@
-//! Deterministic tests on one thread in virtual time: the same seed gives the same history, including elections.
+//! Deterministic Raft tests on one thread in virtual time: the same seed gives the same history, including elections.
+//!
+//! Each test write creates a namespace. `exclusion_reason` says why a server is barred from Raft, such as lost or
+//! copied data.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,5 @@
-//! A dialled connection: calls, subscriptions and tunnels as gRPC over the pool's HTTP/2 connection.
+//! A dialled connection: calls, subscriptions and tunnels (duplex byte streams) as gRPC over the pool's HTTP/2
+//! connection.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -161,8 +162,8 @@ impl PooledConnection {
         Ok(request)
     }
 
-    /// Returns the multiplexer if this call should use it. It is opened once many calls are in flight. Until then, and
-    /// with peers that do not support it, each call uses its own stream.
+    /// Returns the multiplexer, which batches many small calls on one stream, if this call should use it. It is opened
+    /// once many calls are in flight. Until then, and with peers that do not support it, each call uses its own stream.
     fn multiplexer(&self, size: usize) -> Option<Arc<multiplex::Multiplexer>> {
         let in_flight = self.shared.config.limits.max_calls_per_connection - self.slot.call_permits.available_permits();
         if size > multiplex::MAX_REQUEST || in_flight < multiplex::MIN_IN_FLIGHT {

@@ -125,13 +125,13 @@ impl OpenConnection {
 /// A DNS lookup in progress.
 type PendingLookup = Mutex<Option<futures_util::future::Shared<BoxFuture<'static, Result<Vec<SocketAddr>, String>>>>>;
 
-/// The pool entry for one address and class.
+/// The pool entry for one address and traffic class (Raft, small calls or bulk).
 #[derive(Debug)]
 pub(crate) struct PoolSlot {
     pub(crate) address: String,
     pub(crate) region: SharedStr,
     pub(crate) call_permits: Arc<Semaphore>,
-    /// Keeps subscriptions to data from taking the streams that heartbeats need.
+    /// Keeps subscriptions to services and variables from taking the streams that heartbeats need.
     pub(crate) watch_permits: Arc<Semaphore>,
     connection: ArcSwapOption<OpenConnection>,
     /// Held while dialling. Stores the time and failure of the last attempt.
@@ -230,7 +230,7 @@ async fn resolve(
     found.map_err(ConnectionFailure::Unresolvable)
 }
 
-/// Opens a plain TCP connection.
+/// Opens a plain TCP connection. `Tunnel` is any boxed duplex byte stream.
 pub(crate) async fn connect(
     shared: &NetworkShared,
     address: &str,

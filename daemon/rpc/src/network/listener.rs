@@ -1,4 +1,5 @@
-//! The RPC listener: accepts connections, detects TLS, authenticates peers, and explains rejections to them.
+//! The RPC listener: accepts connections, detects TLS, authenticates peers, and explains rejections to them. `Tunnel`
+//! is any boxed duplex byte stream.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -58,7 +59,7 @@ impl RpcListener {
         let accept = TcpAcceptor::bind(address).await.map_err(|source| ListenError { address, source })?;
         Ok(Self(Box::new(accept)))
     }
-    /// Uses a custom socket, as in the simulation.
+    /// Uses a custom socket, such as that of a simulated network in tests.
     pub fn from_acceptor(accept: impl Accept + 'static) -> Self {
         Self(Box::new(accept))
     }

@@ -79,7 +79,7 @@ pub(crate) struct ReadTimeout(pub(crate) Duration);
 /// If this process itself was stalled for this long, the peer gets more time.
 const LOCAL_STALL: Duration = Duration::from_millis(500);
 
-/// A stream that updates its [`ConnectionStats`].
+/// A stream that updates its [`ConnectionStats`]. `Tunnel` is any boxed duplex byte stream.
 pub(crate) struct MonitoredStream {
     inner: Tunnel,
     stats: Arc<ConnectionStats>,
@@ -88,7 +88,7 @@ pub(crate) struct MonitoredStream {
     timer: Pin<Box<Sleep>>,
     /// How many more of the first bytes to record.
     prefix_remaining: usize,
-    /// Revoked when a CA is removed, which closes the connection.
+    /// Set when a CA is removed from `tls.ca_file`, which closes the connection.
     trust: Arc<TrustStore>,
 }
 

@@ -1,8 +1,8 @@
 //! Multiplexes many concurrent small calls over one stream.
 //!
 //! Otherwise each call is an HTTP/2 stream with its own headers and trailers, which costs several times as much as a 1
-//! KiB write. A message batches whatever is ready when it is sent, so no call is delayed, and responses arrive in any
-//! order. `channel` opens the stream and `serve` handles it.
+//! KiB write. A message batches whatever requests or responses ("parts") are ready when it is sent, so no call is
+//! delayed, and responses arrive in any order. The `channel` module opens the stream and the `serve` module handles it.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,8 @@
-//! Dispatches calls to the service, after checking format, region, role, size and the listener's limits.
+//! Dispatches calls, subscriptions and tunnels (duplex byte streams that carry HTTP) to the service, after checking
+//! format, region, role, size and the listener's limits.
+//!
+//! A multiplexed stream carries many small calls, each request or response as one `Part`. A `Budget` limits concurrent
+//! calls and their buffered bytes.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -44,7 +48,8 @@ pub(crate) struct Dispatcher {
     /// A separate budget for server-only methods, so that nodes cannot starve Raft.
     server_budget: Budget,
     stream_permits: Arc<Semaphore>,
-    /// Subscriptions to data have their own limit, so that they cannot keep a node from getting its allocations.
+    /// Subscriptions to services and variables have their own limit, so that they cannot keep a node from getting its
+    /// allocations.
     watch_permits: Arc<Semaphore>,
 }
 

@@ -1,4 +1,4 @@
-//! Socket traits, so that the simulation can replace TCP.
+//! Socket traits, so that tests can replace TCP with a simulated network. `Tunnel` is any boxed duplex byte stream.
 
 use std::io;
 use std::net::SocketAddr;

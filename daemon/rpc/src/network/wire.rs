@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 use crate::error::RpcError;
 
 pub(crate) const CALL_PATH: &str = "/nomadd.Rpc/Call";
-/// The multiplexed stream (`multiplex`).
+/// The stream that carries many small calls in batches (the `multiplex` module).
 pub(crate) const MULTIPLEX_PATH: &str = "/nomadd.Rpc/Calls";
 pub(crate) const SUBSCRIBE_PATH: &str = "/nomadd.Rpc/Subscribe";
 pub(crate) const TUNNEL_PATH: &str = "/nomadd.Rpc/Tunnel";

@@ -34,12 +34,12 @@ impl TrustStore {
     }
 }
 
-/// The trusted CAs, and the trust handle shared by the connections opened under them.
+/// The trusted CAs, and the removal signal shared by the connections opened under them.
 #[derive(Debug, Default)]
 pub(super) struct Roots(Mutex<(Option<Arc<RootCertStore>>, Arc<TrustStore>)>);
 
 impl Roots {
-    /// The trust handle for a new connection.
+    /// The removal signal for a new connection.
     pub(super) fn trust(&self) -> Arc<TrustStore> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).1)
     }

@@ -68,7 +68,8 @@ fn call_with_false_length(stream: u32) -> Vec<u8> {
     [call_headers(stream, "/nomadd.Rpc/Call"), frame(0, 0, stream, &[0, 4, 0, 0, 0, 1, 2, 3])].concat()
 }
 
-/// A multiplexed stream: unknown methods, then a part whose length exceeds its message.
+/// A multiplexed stream (many calls batched in one message): unknown methods, then a call whose length exceeds its
+/// message.
 fn malformed_multiplexed_calls(stream: u32) -> Vec<u8> {
     let unknown = [0, 0, 0, 1, 1, b'x', 0, 0, 0, 0].repeat(50);
     let message = [&unknown, [0, 0, 0, 2, 9, b'y'].as_slice()].concat();
@@ -138,7 +139,7 @@ async fn assert_withstands_attack(listener: NetworkConfig, dialer: NetworkConfig
         }
         let connection = dial(dialer.clone(), listener.address);
         assert!(echo_call(&*connection).await.is_ok(), "after round {round}");
-        // Drain the record, so that the test's own memory does not count as growth of the listener.
+        // Drain the list of served peers, so that the test's own memory does not count as growth of the listener.
         let served = listener.echo.peers.lock().unwrap().drain(..).count();
         assert_eq!(served, 1, "a call of the hostile peer was served in round {round}");
         if round == 0 {

@@ -1,4 +1,4 @@
-//! Calls, subscriptions and tunnels, with and without TLS; error propagation; limits.
+//! Calls, subscriptions and tunnels (duplex byte streams), with and without TLS; error propagation; limits.
 
 use nomadd_rpc::{Connection, Limits, Method, NetworkConfig, Role, RpcError, TrafficClass, TunnelHello};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -115,7 +115,7 @@ async fn calls_beyond_the_limit_fail_as_busy() {
     }
 }
 
-/// Makes concurrent calls until a multiplexed stream is open.
+/// Makes concurrent calls until a multiplexed stream, which batches many small calls, is open.
 async fn open_multiplexer(connection: &dyn Connection) {
     for _ in 0..20 {
         let results = futures_util::future::join_all((0..16).map(|_| echo_call(connection))).await;
@@ -209,7 +209,7 @@ async fn node_requests_do_not_use_the_server_byte_budget() {
     let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
     let connection = dial(NetworkConfig::plaintext("global"), listener.address);
     let call = |method| connection.call(method, vec![0; 3 << 20]);
-    // The slow call cannot complete before the gate opens.
+    // The slow call cannot complete before the test adds a permit for it.
     let slow = async { while matches!(call(Method::NodeEvents).await, Err(RpcError::Busy)) {} };
     let others = async {
         while !matches!(call(Method::NodeUpdateAllocations).await, Err(RpcError::Busy)) {}

@@ -79,7 +79,8 @@ impl Version {
         !self.prerelease.is_empty() && !self.is_packaged
     }
 
-    /// Orders a packaged version against a requirement. The suffix counts only as far as the requirement spells it out.
+    /// Orders a version with a distribution's suffix against a requirement. The suffix counts only as far as the
+    /// requirement spells it out.
     fn compare_packaged(&self, required: &Self) -> Ordering {
         self.compare_segments(required).then_with(|| {
             if ["rc", "alpha", "beta"].iter().any(|prefix| required.prerelease.starts_with(prefix)) {

@@ -1,7 +1,7 @@
 //! `distinct_hosts` and `distinct_property`: counts of the allocations that share a node or a property value.
 //!
-//! The counts cover existing non-terminal allocations that the plan does not stop, plus the plan's placements. The
-//! placer updates them.
+//! The counts cover existing non-terminal allocations that the plan does not stop, plus the plan's placements. They are
+//! updated as allocations are placed. `Ask` is a task group's parsed requirements.
 
 use std::collections::HashMap;
 

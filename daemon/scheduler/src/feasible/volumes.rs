@@ -1,7 +1,8 @@
-//! Checks that a node can provide the volumes of one allocation.
+//! Checks that a node can provide the volumes of one allocation. `Ask` is its task group's parsed requirements.
 //!
-//! This runs per placement rather than per class: a source may contain the allocation's index, and claims, topology and
-//! plugin health differ within a class. Placement does not reserve a CSI volume; the client claims it later.
+//! This runs per placement rather than per computed node class: a source may contain the allocation's index, and
+//! claims, topology and plugin health differ within a class. Placement does not reserve a CSI volume; the client claims
+//! it later.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -310,7 +311,7 @@ impl HostNeed<'_> {
         match (state.host_volume_on_node(node.id, &self.name), advertised, &request.create) {
             (Some(stored), ..) => self.check_dynamic(state, ask, stored)?,
             (None, Some(host_volume), _) if host_volume.id.is_empty() => {
-                // Job versions that predate dynamic volumes keep using static ones.
+                // Job versions that predate dynamic volumes require no node features, and keep using static ones.
                 let requires_dynamic = request.sticky && !ask.features.is_empty();
                 return if requires_dynamic { Err(VolumeObstacle::HostStatic { name: name() }) } else { Ok(()) };
             }
