@@ -1,4 +1,4 @@
-//! The libFuzzer entry point for `nomadd_fuzz::address`.
+//! The libFuzzer entry point for `nomadd_fuzz::address`: a network address, which may hold go-sockaddr templates.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,5 @@
-//! The libFuzzer entry point for `nomadd_fuzz::archive`.
+//! The libFuzzer entry point for `nomadd_fuzz::archive`: a snapshot file, as `operator snapshot inspect` and a restore
+//! read it.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! The libFuzzer entry point for `nomadd_fuzz::command`.
+//! The libFuzzer entry point for `nomadd_fuzz::command`: a command in the Raft log.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! The libFuzzer entry point for `nomadd_fuzz::log_segment`.
+//! The libFuzzer entry point for `nomadd_fuzz::log_segment`: one file of the Raft log.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! The libFuzzer entry point for `nomadd_fuzz::snapshot`.
+//! The libFuzzer entry point for `nomadd_fuzz::snapshot`: the encoded cluster state inside a Raft snapshot.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

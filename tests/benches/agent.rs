@@ -1,7 +1,8 @@
 //! Black-box benchmarks of the real agent binary: start-up, memory, latency, throughput. `cargo bench -p nomadd-tests`.
 //!
-//! Prints one JSON object per line: {name, unit, better, samples, value, goal, command, load}. Each benchmark has its
-//! own agent; `cargo bench -p nomadd-tests -- FILTER` runs those with FILTER in their name.
+//! Prints one JSON object per line: {name, unit, better, samples, value, goal, command, load}, where "better" is
+//! "lower" or "higher" and "load" describes the workload. Each benchmark has its own agent; `cargo bench -p
+//! nomadd-tests -- FILTER` runs those with FILTER in their name.
 
 #![expect(clippy::expect_used, reason = "a benchmark panics if it cannot continue")]
 
@@ -27,7 +28,7 @@ mod agent {
 use std::pin::Pin;
 
 type BenchmarkFuture = Pin<Box<dyn Future<Output = ()>>>;
-/// A benchmark's name and entry point.
+/// A benchmark's name, which is only a short key for FILTER, and its entry point.
 type Benchmark = (&'static str, fn() -> BenchmarkFuture);
 
 fn main() {

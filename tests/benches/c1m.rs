@@ -1,5 +1,6 @@
-//! `make bench-c1m`: a million allocations on three local servers, with simulated nodes. NODES, JOBS, COUNT and LIMIT
-//! (seconds per phase) in the environment change its size. The last line of output is machine-readable.
+//! `make bench-c1m`: the c1m load test, which places a million allocations on three local servers that write their
+//! state to disk, with simulated nodes. NODES, JOBS, COUNT and LIMIT (seconds per phase) in the environment change its
+//! size. The last line of output is machine-readable.
 
 #![expect(clippy::expect_used, reason = "a benchmark panics if it cannot continue")]
 

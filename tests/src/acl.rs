@@ -52,7 +52,7 @@ impl ResponseStream {
 }
 
 impl Token {
-    /// Bootstraps the cluster and returns its first management token.
+    /// Bootstraps the cluster's ACL system and returns its first management token.
     pub async fn bootstrap(agent: &Agent) -> Self {
         wait_until("the cluster is bootstrapped", || async {
             let reply = Self::default().send(agent, "PUT", "/v1/acl/bootstrap", &Value::Null).await;

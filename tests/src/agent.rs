@@ -307,7 +307,7 @@ impl Drop for Agent {
             let _ignored = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
             let _status = child.wait();
         }
-        // A durable agent's tasks outlive it, so kill those whose allocation is in this directory.
+        // The tasks of an agent without `-dev` outlive it, so kill those whose allocation is in this directory.
         for pid in crate::process::with_environment(&self.directory.path().display().to_string()) {
             let _ignored = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
         }

@@ -36,7 +36,7 @@ pub struct ExtraConfig {
     pub client_preamble: String,
 }
 
-/// Prepares a server with `bootstrap_expect = expect`; `extra` goes into its `server` block.
+/// Prepares a server with the given `bootstrap_expect`; `extra` goes into its `server` block.
 pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
     let host = unique_address();
     let text = format!(

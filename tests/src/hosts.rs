@@ -18,7 +18,7 @@ pub struct Network {
 /// One host.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// The namespace, below `/run/netns`.
+    /// The network namespace, below `/run/netns`.
     pub namespace: String,
     /// Its address, which this machine can reach too.
     pub address: String,

@@ -1,5 +1,6 @@
-//! Isolated test hosts: network, PID, mount and UTS namespaces with a directory each, on a bridge that only the test
-//! sees. Agents run on them with the ports and paths of real hosts; tests cut links, drop packets and power hosts off.
+//! A lab is a set of isolated test hosts: network, PID, mount and UTS namespaces with a directory each, on a bridge
+//! that only the test sees. Agents run on them with the ports and paths of real hosts; tests cut links, drop packets
+//! and power hosts off.
 //!
 //! The test's thread runs in the bridge's network namespace, so nothing is added to the machine's network. A host is a
 //! shell that is PID 1 of its namespace and reads commands from a pipe. However the test ends, the pipe closes, the

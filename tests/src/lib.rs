@@ -1,4 +1,7 @@
-//! The harness: agents of the real binaries on free ports, nomadctl, and waiting for conditions.
+//! The test harness: agents of the real binaries on free ports, nomadctl, and waiting for conditions.
+//!
+//! `lab` provides test hosts in Linux namespaces on a private bridge, `simulation` provides simulated nodes for load
+//! tests, and `vm` provides virtual machines.
 
 #![expect(clippy::expect_used, reason = "a harness error fails the test")]
 

@@ -1,5 +1,6 @@
-//! Many simulated nodes in one process. Each registers, sends heartbeats, holds its allocation and control streams open
-//! and reports allocation status, with the client's real server selection. Its tasks are mocks that start instantly.
+//! Many simulated nodes in one process. Each registers, sends heartbeats, holds open the streams on which servers push
+//! allocations and control requests, and reports allocation status, with the client's real server selection. Its tasks
+//! are mocks that start instantly.
 //!
 //! Not simulated: gossip, processes, and one connection per node (the nodes share a few). The load tests use this
 //! through `nomadd-simulated-nodes`.
@@ -14,7 +15,7 @@ use nomadd_client::servers::ServerList;
 use nomadd_rpc::{Connection, Dial, Network, NetworkConfig, TlsFiles, TrafficClass};
 use nomadd_runtime::{Runtime, TaskKind};
 
-/// The settings of a simulation.
+/// The settings of the simulated nodes of one process.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The RPC addresses (`HOST:PORT`) of the servers that the nodes start with.
@@ -23,7 +24,7 @@ pub struct Settings {
     pub nodes: usize,
     /// How many connections they share for each server.
     pub connections: usize,
-    /// The number of the first node. The ranges of two simulation processes must not overlap.
+    /// The number of the first node. The ranges of two such processes must not overlap.
     pub first_number: usize,
     /// Certificates, when the servers speak TLS.
     pub tls: Option<TlsFiles>,
@@ -68,7 +69,7 @@ impl Counts {
     }
 }
 
-/// Dials over the connections of one of the shared networks.
+/// Dials through one RPC `Network`, whose connections several nodes share.
 #[derive(Debug)]
 struct Dialer(Network);
 

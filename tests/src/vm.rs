@@ -96,7 +96,7 @@ pub struct VmConfig {
     pub kernel_args: String,
     /// Memory, in MiB.
     pub memory_mib: u32,
-    /// Sockets of disks ([`Disk::attach`]): /dev/vda and so on.
+    /// Sockets on which disks are served over NBD ([`Disk::attach`]): /dev/vda and so on.
     pub disks: Vec<PathBuf>,
     /// Further disk images. Writes go to a temporary overlay that is discarded at power-off.
     pub images: Vec<PathBuf>,

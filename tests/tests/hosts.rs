@@ -1,4 +1,5 @@
-//! Clusters on isolated lab hosts (see `nomadd_tests::lab`), under process crashes, network partitions and full disks.
+//! Clusters on lab hosts (test hosts in Linux namespaces on a private bridge, see `nomadd_tests::lab`), under process
+//! crashes, network partitions and full disks.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 

@@ -1,5 +1,5 @@
-//! Dynamic host volumes: created by a plugin or registered, and persisted so that they are restored at each agent
-//! start.
+//! Dynamic host volumes: created by a plugin or registered from an existing path. A JSON record of each is persisted,
+//! so that it is restored at each agent start.
 
 mod external;
 mod mkdir;

@@ -1,6 +1,6 @@
 //! Volumes on a node: the CSI client, host volume plugins and mounts.
 //!
-//! This crate makes no RPCs to servers. The client claims a volume, and then mounts it with [`csi::Publisher`].
+//! This crate makes no RPCs to servers. The client agent claims a volume, and then mounts it with [`csi::Publisher`].
 
 pub mod csi;
 mod error;

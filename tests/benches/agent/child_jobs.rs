@@ -1,4 +1,7 @@
 //! Dispatched and periodic jobs: throughput, launch delay, and memory use after the children are garbage collected.
+//!
+//! The server is durable: it writes its state to disk. Simulated nodes speak the client's RPC protocol but run no
+//! processes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -167,11 +167,7 @@ async fn node_event_throughput(follower: &str, files: TlsFiles) {
 }
 
 /// Retries a call until it is accepted, since leadership may move on a busy host.
-async fn call_with_retry<Q: Serialize + Sync, A: DeserializeOwned>(
-    connection: &dyn Connection,
-    method: Method,
-    request: &Q,
-) -> A {
+async fn call_with_retry<Req: Serialize + Sync, Resp: DeserializeOwned>(connection: &dyn Connection, method: Method, request: &Req) -> Resp {
     loop {
         match call(connection, method, request).await {
             Ok(response) => return response,

@@ -1,4 +1,6 @@
 //! Container start latency, and the memory overhead of a running container.
+//!
+//! The executor is the per-task monitor process; the launcher is the helper program that creates the container.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Memory and idle CPU of the agent, and the memory of each task's helper processes.
+//! Memory and idle CPU of the agent, and the memory of each task's helper processes (those that the agent starts to
+//! monitor it).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

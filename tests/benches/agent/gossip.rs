@@ -1,5 +1,7 @@
-//! The gossip pool: time until an unreachable host is marked down when its HTTP port is closed to the servers, and idle
-//! gossip traffic.
+//! The gossip pool of all agents: time until an unreachable host is marked down when its HTTP port is closed to the
+//! servers, and idle gossip traffic.
+//!
+//! The agents run in a lab: test hosts in Linux namespaces on a private bridge.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +51,7 @@ async fn nodes_with_status(server: &Host, status: &str) -> Result<Vec<String>, S
 }
 
 /// Time from cutting a host's link until its node is `down`. Every second host drops all TCP traffic from the server to
-/// its HTTP and gossip ports, so other nodes must probe it on the server's behalf, as witnesses.
+/// its HTTP and gossip ports, so only witnesses (other agents that probe a suspect host for the leader) can reach it.
 pub async fn failure_detection_time() {
     with_lab(|lab| async move {
         let (server, clients) = form_cluster(&lab, 12, |number, host, server| {
@@ -57,7 +59,7 @@ pub async fn failure_detection_time() {
             host.drop_incoming(&format!("ip saddr {} tcp dport {ports}", server.address()));
         })
         .await;
-        // The server selects witnesses again after three seconds, when all of them have subscribed.
+        // The server selects witnesses again after three seconds, when all of them have subscribed to its updates.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let mut samples = Vec::new();
         for client in &clients[..6] {

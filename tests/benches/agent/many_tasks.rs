@@ -1,4 +1,4 @@
-//! 200 tasks on one host: the start rate, and the time that a restarted agent needs to adopt them all.
+//! 200 tasks on one host: the start rate, and the time that a restarted agent needs to adopt (reattach to) them all.
 
 use std::time::Instant;
 

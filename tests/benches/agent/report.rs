@@ -1,4 +1,4 @@
-//! Rows of the benchmark report: name, samples and goal.
+//! Prints benchmark results, one JSON line each: name, samples and goal.
 
 use serde_json::json;
 
@@ -9,7 +9,7 @@ pub enum GoalDirection {
     Higher,
 }
 
-/// Prints one row, whose value is the median of the samples. `load` describes the workload and setup.
+/// Prints one result, whose value is the median of the samples. `load` describes the workload and setup.
 pub fn print_row(name: &str, unit: &str, better: GoalDirection, samples: &[f64], goal: f64, load: &str) {
     print_json_line(name, unit, better, samples, percentile(samples, 0.5), goal, load);
 }

@@ -1,5 +1,5 @@
 //! A rolling update on simulated nodes, whose allocations are healthy immediately, so only the control loop is
-//! measured.
+//! measured. The server is durable: it writes its state to disk.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! 10,000 blocking queries: on distinct jobs (memory, effect on writes), and on one list (cost of one change).
+//! 10,000 blocking queries (watchers): on distinct jobs (memory, effect on writes), and on one list (cost of one
+//! change).
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The controller service.
+//! The controller service of the test CSI plugin.
 
 use nomadd_volume::csi::wire::{self, Empty, Map, Topology, access_mode};
 use nomadd_volume::mount::remove_tree;

@@ -1,4 +1,4 @@
-//! The test plugin's binary.
+//! The binary of the test CSI plugin.
 
 use nomadd_csi_plugin::{Options, serve};
 

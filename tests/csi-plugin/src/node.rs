@@ -1,4 +1,4 @@
-//! The node service. It rejects out-of-order calls, so that tests detect them.
+//! The node service of the test CSI plugin. It rejects out-of-order calls, so that tests detect them.
 
 use std::fs;
 use std::io::ErrorKind;

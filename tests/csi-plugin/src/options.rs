@@ -1,4 +1,4 @@
-//! The plugin's command line.
+//! The command line of the test CSI plugin.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! The gRPC server: routing, the identity service and injected faults.
+//! The gRPC server of the test CSI plugin: routing, the identity service and injected faults.
 
 use std::convert::Infallible;
 use std::fs;
@@ -18,7 +18,7 @@ use tonic::body::Body;
 use crate::store::Store;
 use crate::{Options, controller, node};
 
-type Handler<Q, A> = fn(&mut Store<'_>, Q) -> Result<A, Status>;
+type Handler<Req, Resp> = fn(&mut Store<'_>, Req) -> Result<Resp, Status>;
 
 /// Serves calls until the listener fails.
 pub async fn serve(mut options: Options) -> anyhow::Result<()> {
@@ -107,26 +107,17 @@ async fn route(options: &Options, call: &str, request: http::Request<Incoming>) 
     }
 }
 
-async fn unary<Q, A>(
-    options: &Options,
-    request: http::Request<Incoming>,
-    handler: Handler<Q, A>,
-) -> http::Response<Body>
-where
-    Q: prost::Message + Default + 'static,
-    A: prost::Message + 'static,
+async fn unary<Req, Resp>(options: &Options, request: http::Request<Incoming>, handler: Handler<Req, Resp>) -> http::Response<Body> where Req: prost::Message + Default + 'static, Resp: prost::Message + 'static,
 {
     tonic::server::Grpc::new(tonic_prost::ProstCodec::default()).unary(Transaction(options, handler), request).await
 }
 
-/// Runs a handler under the provider's lock, and saves its changes only if it succeeds.
-struct Transaction<'a, Q, A>(&'a Options, Handler<Q, A>);
+/// Runs a handler under the lock on the plugin's root directory, and saves its changes only if it succeeds.
+struct Transaction<'a, Req, Resp>(&'a Options, Handler<Req, Resp>);
 
-impl<Q, A> tonic::server::UnaryService<Q> for Transaction<'_, Q, A> {
-    type Response = A;
-    type Future = Ready<Result<tonic::Response<A>, Status>>;
+impl<Req, Resp> tonic::server::UnaryService<Req> for Transaction<'_, Req, Resp> { type Response = Resp; type Future = Ready<Result<tonic::Response<Resp>, Status>>;
 
-    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
+    fn call(&mut self, request: tonic::Request<Req>) -> Self::Future {
         ready(Store::open(self.0).map_err(Status::from).and_then(|mut store| {
             let response = self.1(&mut store, request.into_inner())?;
             store.save()?;

@@ -1,4 +1,5 @@
-//! The storage provider: directories, and a state file that instances change under a lock.
+//! The storage provider that the test CSI plugin simulates: directories, and a state file that the plugin's processes
+//! change under a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -36,7 +37,7 @@ pub struct Snapshot {
     pub created: i64,
 }
 
-/// The provider's state, locked by this instance.
+/// The provider's state, locked by this process.
 pub struct Store<'a> {
     pub options: &'a Options,
     pub state: State,

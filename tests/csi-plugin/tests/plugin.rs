@@ -1,4 +1,5 @@
-//! Tests the node's CSI code against the plugin process, with real mounts, and the plugin against csi-sanity.
+//! Tests the node's CSI code against the process of the test plugin, with real mounts, and that plugin against
+//! csi-sanity, the Kubernetes conformance suite.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -65,7 +66,7 @@ impl TestNode {
         }
     }
 
-    /// Opens a new publisher, as an agent restart does.
+    /// Opens a new publisher (which stages and mounts volumes) from its records on disk, as an agent restart does.
     async fn open_publisher(&self) -> Arc<Publisher> {
         Publisher::open(self.path("csi"), Arc::clone(&self.plugins), Tasks::new()).await.unwrap()
     }

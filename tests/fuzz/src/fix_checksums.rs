@@ -14,7 +14,7 @@ fn write_u32(bytes: &mut [u8], offset: usize, value: u32) {
     }
 }
 
-/// Repairs a log segment: header, batches, records.
+/// Repairs a Raft log segment: header, batches, records.
 pub fn segment(bytes: &mut [u8]) {
     let Some(salt) = read_u32(bytes, 48).filter(|_| bytes.len() >= 64) else { return };
     let salt = salt as u32;
@@ -37,7 +37,7 @@ pub fn segment(bytes: &mut [u8]) {
     }
 }
 
-/// Repairs a snapshot's state stream: frames of format, type, length, checksum.
+/// Repairs the encoded state inside a snapshot: frames of format, type, length, checksum.
 pub fn frames(bytes: &mut [u8]) {
     let mut offset = 0;
     while let Some(length) = read_u32(bytes, offset + 2) {

@@ -15,7 +15,8 @@ pub use wire::{gossip_message, gossip_packet, raft_message, rpc_frame};
 /// A target's name, which is also its corpus directory, and its function.
 pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-/// All targets.
+/// All targets. An executor is the per-task monitor process, a command is an entry of the Raft log, and an archive is a
+/// snapshot file.
 pub const TARGETS: &[Target] = &[
     ("address", address),
     ("agent_config", agent_config),

@@ -1,4 +1,5 @@
-//! Targets for stored data: the Raft log, its commands, snapshots and executor records.
+//! Fuzz targets for stored data: the Raft log, its commands, snapshots, and the records of executors (the per-task
+//! monitor processes).
 //!
 //! Each input is tried as it is and again with repaired checksums, since few mutations would get past them.
 
@@ -30,7 +31,7 @@ pub fn command(data: &[u8]) -> bool {
     true
 }
 
-/// The state stream of a snapshot must survive a round trip.
+/// The encoded state inside a snapshot must survive a round trip.
 pub fn snapshot(data: &[u8]) -> bool {
     let _unrepaired = stored::read(data);
     let mut repaired = data.to_vec();

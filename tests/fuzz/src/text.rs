@@ -1,4 +1,4 @@
-//! Targets for text that users write: job files, agent configuration, addresses, filters.
+//! Fuzz targets for text that users write: job files, agent configuration, addresses, filters.
 
 use nomadd_config::{Interface, Interfaces, Mode};
 use nomadd_http::filter::Filter;
@@ -90,7 +90,7 @@ pub fn agent_config(data: &[u8]) -> bool {
     parsed
 }
 
-/// An address, which may hold templates.
+/// An address, which may hold go-sockaddr templates.
 pub fn address(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let resolved = nomadd_config::address::resolve(text, &interfaces());

@@ -1,4 +1,4 @@
-//! Targets for what peers send: gossip datagrams and messages, RPC frames, Raft messages.
+//! Fuzz targets for what peers send: gossip datagrams and messages, RPC frames, Raft messages.
 
 use nomadd_rpc::{
     EvaluationDequeueResponse, KeyringWrapRequest, NodeAllocationUpdateRequest, NodeAllocations, NodeConnectionRequest,
@@ -6,12 +6,12 @@ use nomadd_rpc::{
     ServerHelloResponse, TunnelHello, decode, encode,
 };
 
-/// A gossip datagram, delivered to a member of a pool.
+/// A gossip datagram, delivered to a member of a gossip pool.
 pub fn gossip_packet(data: &[u8]) -> bool {
     nomadd_gossip::check_packet(data)
 }
 
-/// A message of a gossip connection, delivered to a member of a pool.
+/// A message of a gossip connection, delivered to a member of a gossip pool.
 pub fn gossip_message(data: &[u8]) -> bool {
     nomadd_gossip::check_message(data)
 }
@@ -30,7 +30,7 @@ fn round_trips<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Deb
     true
 }
 
-/// The frame of a call or a subscription; the first byte selects the method.
+/// The frame of an RPC or a subscription; the first byte selects the message type.
 pub fn rpc_frame(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     let decoders: [fn(&[u8]) -> bool; 12] = [

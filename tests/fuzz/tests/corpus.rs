@@ -1,5 +1,8 @@
-//! Runs every target over its committed inputs and thousands of deterministic mutations. FUZZ_SEED and FUZZ_ROUNDS
+//! Runs every fuzz target over its committed inputs and thousands of deterministic mutations. FUZZ_SEED and FUZZ_ROUNDS
 //! select other or more mutations.
+//!
+//! Among the target names, an executor is the per-task monitor process, a command is an entry of the Raft log, and an
+//! archive is a snapshot file.
 
 #![expect(clippy::expect_used, reason = "a test that cannot read its input has failed")]
 

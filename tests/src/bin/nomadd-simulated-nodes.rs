@@ -1,5 +1,6 @@
-//! Many simulated nodes in one process, for load tests: `nomadd-simulated-nodes COUNT SERVER:RPC…`. Prints its counts as a
-//! line of JSON five times a second, until it is killed.
+//! Many simulated nodes in one process, for load tests: `nomadd-simulated-nodes COUNT SERVER:RPC…`. They speak the
+//! client's RPC protocol but run no tasks. Prints its counts of nodes and allocations as a line of JSON five times a
+//! second, until it is killed.
 
 use std::time::Duration;
 

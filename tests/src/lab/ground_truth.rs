@@ -1,4 +1,5 @@
-//! Ground truth for assertions: the machine's processes, and the start records that tasks write.
+//! Ground truth for assertions about a lab (test hosts in Linux namespaces on a private bridge): the machine's
+//! processes, and the start records that tasks write to the directory that all hosts share.
 
 use std::collections::BTreeMap;
 use std::path::Path;

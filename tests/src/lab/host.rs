@@ -1,4 +1,5 @@
-//! One host: its init shell, agents on it, its packet filter.
+//! One host of a lab (test hosts in Linux namespaces on a private bridge): its init shell, agents on it, its packet
+//! filter.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};

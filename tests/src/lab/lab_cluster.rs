@@ -1,4 +1,5 @@
-//! A cluster with each server and client on its own lab host, and long-running jobs.
+//! A cluster in a lab (test hosts in Linux namespaces on a private bridge), with each server and client on its own
+//! host, and long-running jobs.
 
 use nomadd_api::Request;
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ const AGENT_ARGUMENTS: &str = "-config=/tmp/agent.hcl";
 pub const CLIENT_CONFIG: &str =
     "data_dir = \"/tmp/data\"\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// The configuration of a server with `bootstrap_expect = expect`. `extra` goes into its `server` block, `top_level`
+/// The configuration of a server with the given `bootstrap_expect`. `extra` goes into its `server` block, `top_level`
 /// outside it.
 pub fn server_config(name: &str, expect: usize, extra: &str, top_level: &str) -> String {
     format!(
@@ -198,7 +199,7 @@ impl LabCluster {
             .await;
         }
     }
-    /// The starts recorded so far.
+    /// The task starts recorded so far.
     pub fn start_log(&self) -> StartLog {
         StartLog::read(&self.lab.shared_dir())
     }
@@ -213,7 +214,7 @@ pub(super) fn json_string(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// A raw_exec job; every start appends a line in the shared directory.
+/// A raw_exec job; every task start appends a line to a file in the directory that all hosts share.
 pub(super) fn job(lab_id: &str, name: &str, job_type: &str, count: usize, script: &str) -> Value {
     let line = format!("echo \"$NOMAD_ALLOC_ID $NOMAD_ALLOC_NAME $(hostname)\" >>/tmp/shared/starts; {script}");
     json!({ "Job": {

@@ -1,5 +1,5 @@
-//! A host booted by systemd: this machine's root under a tmpfs overlay, with its own namespaces and cgroups. Its agent
-//! is `nomadd.service`, with the packaged unit file.
+//! A lab host (a test host in Linux namespaces on a private bridge) booted by systemd: this machine's root under a
+//! tmpfs overlay, with its own namespaces and cgroups. Its agent is `nomadd.service`, with the packaged unit file.
 //!
 //! Its PID 1 is killed when the pipe to an outer shell closes, as with other lab hosts. Needs systemd and dbus.
 

@@ -1,5 +1,5 @@
-//! Places up to a million allocations with three durable servers and simulated nodes. Measures speed and cost, and
-//! checks that every server still has all allocations after SIGKILL.
+//! The c1m load test: places up to a million allocations with three servers that write their state to disk, and
+//! simulated nodes. Measures speed and cost, and checks that every server still has all allocations after SIGKILL.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

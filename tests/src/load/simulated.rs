@@ -1,4 +1,4 @@
-//! A handle to the process that runs simulated nodes.
+//! A handle to the process that runs simulated nodes, which speak the client's RPC protocol but run no tasks.
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +26,7 @@ impl SimulatedNodes {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .expect("the simulation starts");
+            .expect("the process of simulated nodes starts");
         let output = child.stdout.take().expect("its output is piped");
         let latest_counts = Arc::new(Mutex::new(Value::Null));
         let shared_counts = Arc::clone(&latest_counts);
@@ -41,7 +41,8 @@ impl SimulatedNodes {
         Self { child, latest_counts }
     }
 
-    /// The latest value of a counter, such as `assigned`.
+    /// The latest value of a counter that the process prints, such as `assigned` (allocations that the nodes have
+    /// received).
     pub fn count(&self, name: &str) -> u64 {
         self.latest_counts.lock().unwrap_or_else(PoisonError::into_inner)[name].as_u64().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! One simulated node: its registration, its heartbeats, its streams, and its mock tasks.
+//! One simulated node for load tests: its registration, its heartbeats, its streams, and its mock tasks.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -264,7 +264,8 @@ impl SimulatedNode {
         }
     }
 
-    /// Holds the control stream. It opens no tunnels, since the node has no API.
+    /// Holds the control stream, on which servers send requests to a node. It ignores requests to open a tunnel to the
+    /// node's HTTP API, since the node has none.
     pub async fn hold_control_stream(self: Arc<Self>) {
         self.until_registered().await;
         let Ok(request) = encode(&NodeControlRequest { node_id: self.id, secret: self.secret }) else { return };

@@ -1,5 +1,5 @@
-//! The few fields of pushed messages that a simulated node needs. Skipping the rest saves CPU, which the simulation
-//! shares with the servers under measurement.
+//! The few fields that a simulated node needs of the allocation lists that servers push. Skipping the rest saves CPU,
+//! which the simulated nodes share with the servers under measurement.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use nomadd_model::{AllocationId, ClientStatus, DesiredStatus, SharedStr};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// A subset of `nomadd_rpc::NodeAllocations`.
+/// A subset of `nomadd_rpc::NodeAllocations`. With `full`, the message lists all allocations of the node, not only
+/// changes.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AllocationsPush {
@@ -25,7 +26,7 @@ pub struct PushedAllocation {
     pub allocation: AllocationSummary,
 }
 
-/// The fields of an allocation that the simulation uses.
+/// The fields of an allocation that a simulated node uses.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AllocationSummary {

@@ -1,5 +1,5 @@
-//! A Debian virtual machine with systemd and cgroup v2. A second disk has the script `run`, which is started as a
-//! service at each boot and writes to the console.
+//! A Debian virtual machine with systemd and cgroup v2. A second disk, mounted at `/steps`, has the script `run` with
+//! the test's steps, which is started as a service at each boot and writes to the console.
 
 use std::path::Path;
 use std::process::Command;

@@ -53,7 +53,8 @@ fn read_vec(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Serves a disk until the emulator disconnects. After a power cut, requests are ignored.
+/// Serves a disk until the emulator disconnects. A power cut increments the storage's generation, and requests are
+/// ignored from then on.
 pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> io::Result<()> {
     let mut output = stream.try_clone()?;
     let mut input = BufReader::new(stream);

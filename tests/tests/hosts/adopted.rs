@@ -1,5 +1,7 @@
-//! Tasks of every driver that a restarted agent has adopted: exec with a terminal, signals, statistics, restarts and
-//! OOM kills work as before.
+//! Tasks of every driver that a restarted agent has adopted (reattached to): exec with a terminal, signals, statistics,
+//! restarts and OOM kills work as before.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, with_lab};

@@ -1,7 +1,7 @@
-//! Cluster benchmarks for `make bench`: time until a disconnected host is `down` and its task replaced, false
-//! positives, write downtime after the leader is disconnected, and an idle client's traffic. Each takes minutes, so
-//! they are ignored by default and selected by their prefix: `cargo test --release -p nomadd-tests --test hosts --
-//! --ignored --nocapture measured_`.
+//! Cluster benchmarks for `make bench`, in a lab (test hosts in Linux namespaces on a private bridge): time until a
+//! disconnected host is `down` and its task replaced, false positives, write downtime after the leader is disconnected,
+//! and an idle client's traffic. Each takes minutes, so they are ignored by default and selected by their prefix:
+//! `cargo test --release -p nomadd-tests --test hosts -- --ignored --nocapture measured_`.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ fn measured_failure_detection_with_5000_nodes() {
 }
 
 async fn failure_detection(lab: Lab, simulated_nodes: usize) {
-    // Each node is disconnected only once, since a flapping node is damped.
+    // Each node is disconnected only once, since the servers keep a flapping node down for longer.
     let cluster = LabCluster::form(lab, 3, ROUNDS, |_| ()).await;
     let _nodes = match simulated_nodes {
         0 => None,
@@ -79,7 +79,7 @@ async fn run_service_with_affinity(cluster: &LabCluster, name: &str, preferred: 
     cluster.wait_for_running(name, 1).await;
 }
 
-/// Prints two rows: the median and the maximum of durations in seconds.
+/// Prints two results: the median and the maximum of durations in seconds.
 fn print_p50_and_max(name: &str, durations: Vec<f64>, [median_goal, max_goal]: [f64; 2]) {
     let longest = durations.iter().copied().fold(0.0, f64::max);
     print_row(&format!("{name}, p50"), "s", "lower", durations, median_goal);

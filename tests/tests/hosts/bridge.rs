@@ -1,5 +1,5 @@
-//! Bridge networking on a lab host: port mapping, separate loopbacks, agent restarts, port conflicts, failing plugins,
-//! and complete clean-up.
+//! Bridge networking on a lab host (a test host in Linux namespaces): port mapping, separate loopbacks, agent restarts,
+//! port conflicts, failing CNI plugins, and complete clean-up.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, SystemdHost, running_allocations, with_lab};

@@ -1,5 +1,6 @@
-//! Host clocks jump forward and back by an hour under a write workload. All lab hosts share the kernel's clock, so
-//! agents get their own through libfaketime. Monotonic time is unaffected, as when a real clock is set.
+//! Host clocks jump forward and back by an hour under a write workload. The lab's hosts (test hosts in Linux
+//! namespaces) share the kernel's clock, so agents get their own through libfaketime. Monotonic time is unaffected, as
+//! when a real clock is set.
 
 use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, with_lab};
 

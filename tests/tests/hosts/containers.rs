@@ -1,5 +1,7 @@
 //! Containers on a systemd host: each is a unit with its limits, follows its config and image, outlives the agent, and
 //! stops gracefully when systemd stops it.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_api::Request;
 use nomadd_tests::image::Registry;
@@ -103,7 +105,7 @@ async fn plugin_settings(lab: Lab) {
     })
     .await;
     let unit = host.task_units().await.remove(0);
-    assert_eq!(host.unit_property(&unit, "TasksMax").await, "78", "the limit plus one for the executor");
+    assert_eq!(host.unit_property(&unit, "TasksMax").await, "78", "the limit plus one for the task's monitor process");
     let labels = host.sh("cat /lab/own/data/images/roots/*/labels.json").await;
     assert!(labels.contains("\"com.hashicorp.nomad.job_name\":\"free\""), "{labels}");
 

@@ -1,4 +1,6 @@
 //! Kills one, several and all agents, and does a rolling restart, while jobs run under a write workload.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use std::time::Duration;
 

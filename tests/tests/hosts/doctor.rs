@@ -1,4 +1,5 @@
-//! `nomadctl doctor` on a lab host: without an agent, with one, with its port in use, with a world-readable secret.
+//! `nomadctl doctor` on a lab host (a test host in Linux namespaces): without an agent, with one, with its port in use,
+//! with a world-readable secret.
 
 use nomadd_tests::lab::{Lab, with_lab};
 use nomadd_tests::wait_until;

@@ -1,11 +1,14 @@
-//! The first-cluster scenario without its UI steps: three servers, `server join`, two clients, a job of three. Then a
-//! client dies, one is drained, the leader dies, and a server leaves and rejoins.
+//! A tutorial for a first cluster (`../shared/scenarios/first-cluster`) without its UI steps: three servers, `server
+//! join`, two clients, a job of three allocations. Then a client dies, one is drained, the leader dies, and a server
+//! leaves and rejoins.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::ctl::{parse_table, parse_value};
 use nomadd_tests::lab::{Host, Lab, running_allocations, with_lab};
 use nomadd_tests::wait_until;
 
-/// server.hcl; only the name differs between the hosts.
+/// The tutorial's server.hcl; only the name differs between the hosts.
 const SERVER_CONFIG: &str = r#"data_dir = "/tmp/server"
 
 name = "server1"
@@ -18,7 +21,7 @@ server {
 }
 "#;
 
-/// client1.hcl with the address of the first server; raw_exec is enabled in place of docker.
+/// The tutorial's client1.hcl with the address of the first server; raw_exec is enabled in place of docker.
 const CLIENT_CONFIG: &str = r#"log_level = "DEBUG"
 
 data_dir = "/tmp/client1"

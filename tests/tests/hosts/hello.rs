@@ -1,5 +1,6 @@
-//! The scenario `../shared/scenarios/hello`: one server and two clients on one host with separate ports, and a docker
-//! job with the legacy task-level `network` block. Only the image's registry is replaced.
+//! The third-party example in `../shared/scenarios/hello`: one server and two clients with separate ports on one lab
+//! host (a test host in Linux namespaces), and a docker job with the legacy task-level `network` block. Only the
+//! image's registry is replaced.
 
 use nomadd_tests::ctl::parse_table;
 use nomadd_tests::image::Registry;

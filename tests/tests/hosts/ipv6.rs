@@ -1,4 +1,6 @@
 //! A cluster whose hosts reach each other only over IPv6: gossip, Raft, nodes, allocation logs and job ports.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, LabCluster, server_config, with_lab};
 use nomadd_tests::wait_until;

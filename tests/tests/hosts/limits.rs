@@ -1,4 +1,6 @@
 //! CPU, memory, I/O and process limits of tasks, as the kernel of a systemd host reports them.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
@@ -45,7 +47,7 @@ async fn unit_limits(lab: Lab) {
     };
     let cpu_max = read_cgroup_file("cpu.cfs_quota_us", "cpu.max").await;
     assert_eq!(cpu_max.split(' ').next(), Some(&*(quota / 10).max(1000).to_string()), "{quota} us a second");
-    assert_eq!(read_cgroup_file("pids.max", "pids.max").await, "21", "the limit plus one for the executor");
+    assert_eq!(read_cgroup_file("pids.max", "pids.max").await, "21", "the limit plus one for the task's monitor process");
     let write_limit = read_cgroup_file("blkio.throttle.write_bps_device", "io.max").await;
     assert!(write_limit.contains("5000000"), "{write_limit}");
     let read_limit = read_cgroup_file("blkio.throttle.read_iops_device", "io.max").await;

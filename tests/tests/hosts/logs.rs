@@ -1,5 +1,8 @@
 //! `job logs` with time filters, served from the journals of the hosts that ran the tasks; and task output on a full
 //! disk.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge. `/lab/own` is a host's directory that the test
+//! can access too.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

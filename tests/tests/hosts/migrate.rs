@@ -1,5 +1,7 @@
 //! Ephemeral disk migration: between nodes through a server on a drain, within a node on a replacement, and its
 //! failures.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, LabCluster, with_lab};

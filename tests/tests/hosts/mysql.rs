@@ -1,5 +1,7 @@
-//! The scenario `../shared/scenarios/mysql-hcl1`: an HCL1 job file, run with `-hcl1`, keeps a database in a host
-//! volume. Only the image's registry is replaced, and the image `mysql` contains Debian's MariaDB.
+//! The third-party example in `../shared/scenarios/mysql-hcl1`: an HCL1 job file, run with `-hcl1`, keeps a database in
+//! a host volume. Only the image's registry is replaced, and the image `mysql` contains Debian's MariaDB.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, with_lab};

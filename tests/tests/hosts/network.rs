@@ -1,4 +1,6 @@
 //! Cut links, one-way and two-way packet loss and paused processes, while jobs run under a write workload.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use std::time::{Duration, Instant};
 
@@ -48,8 +50,8 @@ pub async fn assert_stable_for(cluster: &LabCluster, duration: Duration) {
     }
 }
 
-/// The number of leader-loop tasks on each server, in ascending order. A few exist on every server, where they stay
-/// idle unless it is the leader.
+/// The number of leader loops (async tasks that do the leader's work) on each server, in ascending order. A few exist
+/// on every server, where they stay idle unless it is the leader.
 async fn leader_loops(cluster: &LabCluster) -> Result<Vec<u64>, String> {
     let mut counts = Vec::new();
     for server in &cluster.servers {

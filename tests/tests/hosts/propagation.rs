@@ -1,4 +1,6 @@
-//! Mounts made inside a volume while its task runs, and their visibility under each `propagation_mode`.
+//! Mounts created inside a volume while its task runs, and their visibility under each `propagation_mode`.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

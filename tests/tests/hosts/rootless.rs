@@ -1,5 +1,8 @@
 //! An unprivileged agent: as a systemd user service with its tasks as user units, and without systemd in a delegated
 //! cgroup.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge. `/lab/own` is a host's directory that the test
+//! can access too.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

@@ -1,5 +1,9 @@
 //! Host shutdown with running tasks: systemd stops the agent, which stops its tasks in lifecycle order with their own
 //! timeouts. An agent restart affects no task. Stopping the agent affects tasks only on a node that drains on shutdown.
+//!
+//! The client's `supervisor` setting runs tasks as systemd units ("systemd") or without systemd ("direct"). Runs in a
+//! lab: test hosts in Linux namespaces on a private bridge. `/lab/own` is a host's directory that survives reboots and
+//! that the test can access too.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

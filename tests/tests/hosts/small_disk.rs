@@ -1,5 +1,7 @@
 //! A node whose disk is filled, first by an image pull and then by a task. Task events report both, and work resumes
 //! when space is freed.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, with_lab};

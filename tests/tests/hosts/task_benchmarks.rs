@@ -1,6 +1,10 @@
-//! Task benchmarks for `make bench`: start latency of systemd units and containers, adoption time, memory and log
-//! throughput. They need an idle machine, so they are ignored by default: `cargo test --release --workspace --test
+//! Task benchmarks for `make bench`: start latency of systemd units and containers, the time that a restarted agent
+//! needs to adopt (reattach to) its tasks, memory of the agent and of executors (the per-task monitor processes), and
+//! log throughput. They need an idle machine, so they are ignored by default: `cargo test --release --workspace --test
 //! hosts -- --ignored --nocapture --test-threads=1 measured_`.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge. `/lab/own` is a host's directory that the test
+//! can access too.
 
 use std::time::{Duration, Instant};
 
@@ -81,7 +85,7 @@ fn measured_logs() {
     with_lab(measure_logs);
 }
 
-/// Prints one row: the median of the samples, and the goal (NaN for none).
+/// Prints one result as a line of JSON: the median of the samples, and the goal (NaN for none).
 pub fn print_row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f64) {
     samples.sort_by(f64::total_cmp);
     let value = samples[samples.len() / 2];

@@ -1,4 +1,6 @@
 //! A cluster with mutual TLS and encrypted gossip rejects untrusted peers, and the error names the setting to change.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
 use nomadd_tests::wait_until;

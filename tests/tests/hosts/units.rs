@@ -1,4 +1,8 @@
-//! Tasks as systemd units, on a host booted with systemd, with the agent as the packages install it.
+//! Tasks as systemd units, on a host booted with systemd, with the agent as the packages install it. The main process
+//! of a task's unit is its executor, the per-task monitor process.
+//!
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge. `/lab/own` is a host's directory that the test
+//! can access too.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,9 @@
 //! A rolling upgrade while jobs run under a write workload. The same binary simulates the next release: an environment
 //! variable gives it one more command set (a numbered group of Raft commands, applied only once all servers support
 //! it).
+//!
+//! This test mode is called a rehearsal; its one new command stores a text note. Runs in a lab: test hosts in Linux
+//! namespaces on a private bridge.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, server_config, with_lab};

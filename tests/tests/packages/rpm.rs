@@ -1,4 +1,5 @@
-//! The RPM package in a fresh root that has nothing but a shell, and on a host that systemd has booted.
+//! The RPM package in a fresh root that has nothing but a shell, and on a lab host (a test host in Linux namespaces)
+//! that systemd has booted. `/lab/own` is that host's directory that the test can access too.
 
 use std::fs;
 use std::path::Path;

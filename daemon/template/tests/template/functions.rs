@@ -1,4 +1,4 @@
-//! Go template syntax, and the functions that read no external data.
+//! Go template syntax, and the template functions that read no external data.
 
 use nomadd_template::Engine::Go;
 use nomadd_template::Inputs;

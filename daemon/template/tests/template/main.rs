@@ -1,4 +1,4 @@
-//! Tests of both engines through the crate's public interface.
+//! Tests of both template engines (Go templates and Tera) through the crate's public interface.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of tests may panic")]
 

@@ -1,4 +1,4 @@
-//! The key-value store and Vault.
+//! Template functions that read the key-value store and Vault, in both template engines (Go templates and Tera).
 
 use std::sync::Arc;
 

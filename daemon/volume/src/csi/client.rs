@@ -80,19 +80,14 @@ impl CsiClient {
     }
 
     /// Sends an identity or capability query, without retries. `path` is like `/csi.v1.Identity/Probe`.
-    pub async fn query<A>(&self, path: &'static str) -> Result<A, CallError>
-    where
-        A: prost::Message + Default + 'static,
+    pub async fn query<Resp>(&self, path: &'static str) -> Result<Resp, CallError> where Resp: prost::Message + Default + 'static,
     {
         let response = self.call_once(path, super::wire::Empty {}, QUERY_TIMEOUT.min(self.timeout)).await;
         response.map_err(|status| call_error(path, &status, &Map::new()))
     }
 
     /// Runs an idempotent volume operation. The values of `secrets` are removed from an error's message.
-    pub async fn call<Q, A>(&self, path: &'static str, request: Q, secrets: &Map) -> Result<A, CallError>
-    where
-        Q: prost::Message + Clone + 'static,
-        A: prost::Message + Default + 'static,
+    pub async fn call<Req, Resp>(&self, path: &'static str, request: Req, secrets: &Map) -> Result<Resp, CallError> where Req: prost::Message + Clone + 'static, Resp: prost::Message + Default + 'static,
     {
         let (mut attempt, mut backoff) =
             (1, nomadd_runtime::Backoff::new(INITIAL_BACKOFF, INITIAL_BACKOFF * MAX_ATTEMPTS));
@@ -108,10 +103,7 @@ impl CsiClient {
         }
     }
 
-    async fn call_once<Q, A>(&self, path: &'static str, request: Q, timeout: Duration) -> Result<A, Status>
-    where
-        Q: prost::Message + 'static,
-        A: prost::Message + Default + 'static,
+    async fn call_once<Req, Resp>(&self, path: &'static str, request: Req, timeout: Duration) -> Result<Resp, Status> where Req: prost::Message + 'static, Resp: prost::Message + Default + 'static,
     {
         let call = async {
             let endpoint = Endpoint::from_static("http://localhost");
@@ -159,8 +151,8 @@ pub(super) fn redact(message: &str, secrets: &Map) -> String {
     redacted.chars().take(MAX_MESSAGE_CHARS).collect::<String>().replace('\0', "[REDACTED]")
 }
 
-/// Connects through a file descriptor, so that the path length does not matter and a symlink planted by the task is not
-/// followed.
+/// Connects through a file descriptor, so that the path length does not matter and a symlink planted by the plugin's
+/// task is not followed.
 async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let file = std::fs::File::from(nix::fcntl::open(socket, flags, Mode::empty())?);

@@ -1,4 +1,5 @@
-//! The calls to a controller plugin. Each checks the plugin's capabilities first.
+//! The calls to a CSI controller plugin. Each checks the plugin's capabilities first. The provider is the storage
+//! system behind the plugin.
 
 use nomadd_model::{CSIControllerInfo, CSISnapshot, CSIVolume, VolumeOutcome, VolumeUsage};
 
@@ -101,7 +102,8 @@ pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usa
     Ok(VolumeOutcome { context: response.publish_context, ..VolumeOutcome::default() })
 }
 
-/// Detaches the volume from one node. Success fences that node, so a plugin that cannot detach is an error.
+/// Detaches the volume from one node. Success means that the node can no longer access the volume, so a plugin that
+/// cannot detach is an error.
 pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> ControllerResult {
     if node_id.is_empty() {
         // The plugin would detach the volume from every node.

@@ -1,4 +1,4 @@
-//! Pure conversions between the model and CSI messages.
+//! Pure conversions between Nomad's volume types and the CSI protobuf messages in `wire`.
 
 use nomadd_model::spec::CSIMountOptions;
 use nomadd_model::{CSISnapshot, CSITopology, CSIVolume, CSIVolumeExternalStub, VolumeUsage};
@@ -52,7 +52,7 @@ pub(super) fn capacity_range(volume: &CSIVolume) -> Option<wire::CapacityRange> 
     (required_bytes > 0 || limit_bytes > 0).then_some(wire::CapacityRange { required_bytes, limit_bytes })
 }
 
-/// The provider's ID of a volume. Falls back to the volume's ID if it was registered without an external ID.
+/// The storage provider's ID of a volume. Falls back to the volume's ID if it was registered without an external ID.
 pub(super) fn external_id(volume: &CSIVolume) -> String {
     if volume.external_id.is_empty() { volume.id.clone() } else { volume.external_id.clone() }
 }

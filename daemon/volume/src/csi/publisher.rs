@@ -1,8 +1,8 @@
 //! Stages and publishes CSI volumes for allocations, and undoes both.
 //!
-//! A record is on disk from before the first call to the plugin until after the last, and every call is idempotent, so
-//! any step resumes after a crash of the agent or the plugin. Directories are only ever removed with `rmdir`, which
-//! cannot touch data.
+//! A `PublishRecord` is on disk from before the first call to the plugin until after the last, and every call is
+//! idempotent, so any step resumes after a crash of the agent or the plugin. Directories are only ever removed with
+//! `rmdir`, which cannot touch data.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -95,7 +95,7 @@ impl Registry {
         best(&self.instances.borrow()).ok_or_else(|| Error::NoPlugin { id: id.to_owned(), role })
     }
 
-    /// Serialises those calls to a controller that providers cannot run concurrently.
+    /// Serialises those calls to a controller that storage providers cannot run concurrently.
     pub(super) async fn lock_controller(&self, id: &str) -> OwnedMutexGuard<()> {
         self.controller_locks.lock(id).await
     }

@@ -1,5 +1,6 @@
-//! Generates the binary corpus inputs: commands, a log segment, snapshots. Run it when a format changes: `cargo test -p
-//! nomadd-fuzz -- --ignored`. Committed inputs must stay readable, so add files rather than replace them.
+//! Generates the binary inputs of the fuzz corpus: Raft commands, a log segment, snapshots, and snapshot files
+//! (archives). Run it when a format changes: `cargo test -p nomadd-fuzz -- --ignored`. Committed inputs must stay
+//! readable, so add files rather than replace them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -109,7 +110,8 @@ fn regenerate_stored_data_inputs() {
     write_input("log_segment", "torn", &complete[..complete.len() - 40]);
 }
 
-/// Wire inputs: the crates' format fixtures, and the traffic between two gossip members.
+/// Wire inputs: the crates' format fixtures, and the traffic between two gossip members. The fixture files "words" and
+/// "NodeOrder" hold control messages between Raft peers and from a server to a node.
 #[test]
 #[ignore = "regenerates corpus files"]
 fn regenerate_wire_inputs() {
