@@ -47,11 +47,11 @@ pub struct CertificateRequest {
 }
 
 /// Certificates are backdated by this much to tolerate clock skew.
-const BACKDATE: std::time::Duration = std::time::Duration::from_secs(300);
+const BACKDATE_MARGIN: std::time::Duration = std::time::Duration::from_secs(300);
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The short names and object identifiers of distinguished name attributes (X.520).
-const ATTRIBUTES: &[(&str, &[u64])] = &[
+const DN_ATTRIBUTE_OIDS: &[(&str, &[u64])] = &[
     ("CN", &[2, 5, 4, 3]),
     ("SERIALNUMBER", &[2, 5, 4, 5]),
     ("C", &[2, 5, 4, 6]),
@@ -75,7 +75,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) -> anyhow::Result<()>
         .duration_since(std::time::UNIX_EPOCH)
         .context("the system clock is set to before 1970")?;
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(BACKDATE);
+    params.not_before = epoch + now.saturating_sub(BACKDATE_MARGIN);
     let end = now + std::time::Duration::from_secs(u64::from(days) * SECONDS_PER_DAY);
     // X.509 cannot encode a time after the year 9999.
     if days == 0 || end.as_secs() > 253_402_300_799 {
@@ -95,7 +95,7 @@ pub fn create_ca(subject: &Subject, days: u32, permitted_domains: &[String]) -> 
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     let mut name = DistinguishedName::new();
     for (kind, value) in &subject.attributes {
-        let oid = ATTRIBUTES.iter().find(|(short_name, _)| short_name == kind).map_or(&[][..], |(_, oid)| oid);
+        let oid = DN_ATTRIBUTE_OIDS.iter().find(|(short_name, _)| short_name == kind).map_or(&[][..], |(_, oid)| oid);
         name.push(DnType::from_oid(oid), value.as_str());
     }
     let common_name = match subject.common_name.as_str() {
@@ -230,7 +230,7 @@ fn format_subject(name: &X509Name<'_>) -> String {
         .map(|attribute| {
             let oid = attribute.attr_type();
             let numbers: Vec<u64> = oid.iter().map(Iterator::collect).unwrap_or_default();
-            let short_name = ATTRIBUTES.iter().find(|(_, known_oid)| *known_oid == numbers);
+            let short_name = DN_ATTRIBUTE_OIDS.iter().find(|(_, known_oid)| *known_oid == numbers);
             let kind = short_name.map_or_else(|| oid.to_id_string(), |(short_name, _)| (*short_name).to_owned());
             let value = attribute.as_str().unwrap_or_default();
             let escaped = value.replace('\\', "\\\\").replace(',', "\\,").replace('+', "\\+").replace('"', "\\\"");

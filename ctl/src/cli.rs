@@ -54,7 +54,7 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     let use_color = !global.no_color && (global.force_color || std::io::stderr().is_terminal());
     let result = Context::new(&cli.global, cli.command.agent_access())
         .and_then(|context| runtime.block_on(cli.command.run(context)));
-    if global.ui && result.is_ok() && !crate::hint::has_page() {
+    if global.ui && result.is_ok() && !crate::hint::command_has_ui_page() {
         eprintln!("-ui opened nothing: this output has no page in the web UI");
     }
     // A reader of standard input blocks its thread: do not wait for it.
@@ -83,11 +83,11 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
         if error.kind() != ErrorKind::TooManyValues {
             return Err(error);
         }
-        let text = |kind| match error.get(kind) {
-            Some(ContextValue::String(text)) => text.clone(),
+        let error_detail = |kind| match error.get(kind) {
+            Some(ContextValue::String(error_detail)) => error_detail.clone(),
             _ => String::new(),
         };
-        let (name, value) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
+        let (name, value) = (error_detail(ContextKind::InvalidArg), error_detail(ContextKind::InvalidValue));
         let argument = format!("{}={value}", name.split([' ', '=', '[']).next().unwrap_or_default());
         let Some(index) = arguments.iter().position(|arg| *arg == argument) else { return Err(error) };
         match value.as_str() {
@@ -206,7 +206,7 @@ fn replace_suggestion(error: &mut clap::Error, arguments: &[String]) {
     let parent_commands = arguments.iter().skip(1).take_while(|arg| *arg != invalid);
     let group = parent_commands.fold(&tree, |group, arg| group.find_subcommand(arg).unwrap_or(group));
     let subcommands = group.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name);
-    let suggestion = nomadd_text::nearest(invalid, subcommands).map(str::to_owned);
+    let suggestion = nomadd_text::closest_match(invalid, subcommands).map(str::to_owned);
     error.remove(ContextKind::SuggestedSubcommand);
     if let Some(suggestion) = suggestion {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion]));

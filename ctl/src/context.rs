@@ -91,7 +91,7 @@ pub struct Context {
     /// Whether output is coloured.
     pub color: bool,
     /// Whether standard output is a terminal.
-    pub is_terminal: bool,
+    pub stdout_is_terminal: bool,
     /// Whether the command's page of the web UI is opened.
     pub open_ui: bool,
     /// The value of `-namespace`, as opposed to that of the environment.
@@ -132,10 +132,10 @@ impl GlobalFlags {
 /// Creates a client for an address. Basic auth credentials come from the address or from `NOMAD_HTTP_AUTH`.
 fn client(address: &str, settings: &TlsSettings) -> Result<Client, Failure> {
     let to_failure = |error: &dyn std::fmt::Display| Failure::new(format!("Error initializing client: {error}"));
-    let (address, user) = Address::with_user(address).map_err(|error| to_failure(&error))?;
+    let (address, url_credentials) = Address::with_user(address).map_err(|error| to_failure(&error))?;
     let from_environment = || std::env::var("NOMAD_HTTP_AUTH").ok().filter(|text| !text.is_empty());
     let mut client = Client::new(address);
-    client.basic = user.or_else(|| from_environment().map(|text| BasicAuth::from_credentials(&text)));
+    client.basic = url_credentials.or_else(|| from_environment().map(|text| BasicAuth::from_credentials(&text)));
     if matches!(client.address, Address::Tls { .. }) {
         client.tls = Some(Tls::load(settings).map_err(|error| to_failure(&error))?);
     }
@@ -150,8 +150,8 @@ impl Context {
             (Err(failure), AgentAccess::Required) => return Err(failure),
             (Err(_), AgentAccess::Unused) => GlobalFlags::default().client()?,
         };
-        let is_terminal = std::io::stdout().is_terminal();
-        let wants_color = global.force_color || (is_terminal && std::env::var_os("NO_COLOR").is_none());
+        let stdout_is_terminal = std::io::stdout().is_terminal();
+        let wants_color = global.force_color || (stdout_is_terminal && std::env::var_os("NO_COLOR").is_none());
         client.region = global.region.clone().unwrap_or_default();
         client.namespace =
             global.namespace.clone().or_else(|| std::env::var("NOMAD_NAMESPACE").ok()).unwrap_or_default();
@@ -163,7 +163,7 @@ impl Context {
             client,
             tls: global.tls(),
             color: wants_color && !global.no_color,
-            is_terminal,
+            stdout_is_terminal,
             open_ui: global.ui,
             namespace_flag: global.namespace.clone(),
         })

@@ -13,7 +13,7 @@ use crate::text::printable;
 /// The timeout for reading the agent's `ui` block. It is short because the link is optional.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-static HAS_PAGE: AtomicBool = AtomicBool::new(false);
+static COMMAND_HAS_UI_PAGE: AtomicBool = AtomicBool::new(false);
 
 /// The page of a job.
 pub fn job_page(id: &str, namespace: &str) -> String {
@@ -21,13 +21,13 @@ pub fn job_page(id: &str, namespace: &str) -> String {
 }
 
 /// Whether the command has named a page that `-ui` could open.
-pub fn has_page() -> bool {
-    HAS_PAGE.load(Ordering::Relaxed)
+pub fn command_has_ui_page() -> bool {
+    COMMAND_HAS_UI_PAGE.load(Ordering::Relaxed)
 }
 
 /// Prints `==> View SUBJECT in the Web UI: URL` if links are enabled, and opens the page with `-ui`.
 pub async fn print_web_ui_link(context: &Context, subject: &str, page: &str) {
-    HAS_PAGE.store(true, Ordering::Relaxed);
+    COMMAND_HAS_UI_PAGE.store(true, Ordering::Relaxed);
     let url = format!("{}/ui{page}", context.client.address);
     if links_enabled(context).await {
         let label = context.paint("1;35", &format!("==> View {subject} in the Web UI:"));

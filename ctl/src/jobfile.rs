@@ -74,7 +74,7 @@ impl JobFile {
         self.job.parameterized_job.is_some()
     }
     /// Returns a context for the region and namespace that the job specifies.
-    pub fn context(&self, context: &Context) -> Context {
+    pub fn request_context(&self, context: &Context) -> Context {
         let mut context = context.clone();
         if let Some(region) = self.job.region.as_ref().filter(|region| !region.is_empty()) {
             context.client.region = region.to_string();
@@ -150,7 +150,7 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
     let now = text::now();
     let options = Options {
         variables,
-        strict: flags.hcl2_strict,
+        rejects_undeclared_variables: flags.hcl2_strict,
         dialect: if flags.hcl1 { Dialect::Hcl1 } else { Dialect::Auto },
         files: Some(&files),
         now,

@@ -26,7 +26,7 @@ use crate::text::{self, IdLength};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonitorResult {
     /// Whether some allocations could not be placed.
-    pub unplaced: bool,
+    pub has_unplaced_allocations: bool,
     /// The result of its deployment, if it had one.
     pub deployment: Option<DeploymentOutcome>,
 }
@@ -37,24 +37,24 @@ impl MonitorResult {
         match self.deployment.map(|outcome| outcome.status) {
             Some(DeploymentStatus::Successful) => 0,
             Some(_) => 1,
-            None if self.unplaced => 2,
+            None if self.has_unplaced_allocations => 2,
             None => 0,
         }
     }
 }
 
 /// Monitors an evaluation and its deployment until they finish.
-pub async fn follow_evaluation(context: &Context, id: &str, length: IdLength) -> CommandResult {
-    watch(context, id, length).await.map(MonitorResult::exit_code)
+pub async fn follow_evaluation(context: &Context, id: &str, id_length: IdLength) -> CommandResult {
+    watch_evaluation(context, id, id_length).await.map(MonitorResult::exit_code)
 }
 
 /// Like [`follow_evaluation`], but returns the detailed result. Also prints the unmet `depends_on` blocks of groups
 /// that wait for a dependency or whose dependency has failed.
-pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<MonitorResult, Failure> {
+pub async fn watch_evaluation(context: &Context, id: &str, id_length: IdLength) -> Result<MonitorResult, Failure> {
     let mut id = id.to_owned();
     loop {
-        print_heading(context, &format!("Monitoring evaluation {:?}", length.format(&id)));
-        let (evaluation, unplaced) = watch_one(context, &id, length).await?;
+        print_heading(context, &format!("Monitoring evaluation {:?}", id_length.format(&id)));
+        let (evaluation, has_unplaced_allocations) = watch_one(context, &id, id_length).await?;
         if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
             let client = &find::with_namespace(context, &evaluation.namespace).client;
             let unmet =
@@ -63,7 +63,7 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
         }
         if evaluation.next_eval.is_some() {
             if evaluation.wait.0 > 0 {
-                let next = length.format(evaluation.next_eval);
+                let next = id_length.format(evaluation.next_eval);
                 print_heading(context, &format!("Monitoring next evaluation {next:?} in {}", evaluation.wait));
                 tokio::time::sleep(evaluation.wait.to_std()).await;
             }
@@ -71,25 +71,25 @@ pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<Moni
             continue;
         }
         if evaluation.deployment_id.is_none() {
-            return Ok(MonitorResult { unplaced, deployment: None });
+            return Ok(MonitorResult { has_unplaced_allocations, deployment: None });
         }
         let deployment_id = evaluation.deployment_id.to_string();
         // Nomad would monitor forever here, because a deployment without placements has no progress deadline.
-        if unplaced && deployment::has_no_placements(context, &deployment_id).await? {
+        if has_unplaced_allocations && deployment::has_no_placements(context, &deployment_id).await? {
             print_heading(context, "Nothing could be placed: the job waits for capacity");
             let why_command =
                 suggested_command("job why", &evaluation.namespace, &text::shell_quote(&evaluation.job_id));
             print_detail(&format!("See what would help: {why_command}"));
-            return Ok(MonitorResult { unplaced, deployment: None });
+            return Ok(MonitorResult { has_unplaced_allocations, deployment: None });
         }
-        print_heading(context, &format!("Monitoring deployment {:?}", length.format(&deployment_id)));
-        let outcome = follow_deployment(context, &deployment_id, length, "    ").await?;
-        return Ok(MonitorResult { unplaced, deployment: Some(outcome) });
+        print_heading(context, &format!("Monitoring deployment {:?}", id_length.format(&deployment_id)));
+        let outcome = follow_deployment(context, &deployment_id, id_length, "    ").await?;
+        return Ok(MonitorResult { has_unplaced_allocations, deployment: Some(outcome) });
     }
 }
 
 /// Monitors one evaluation until it is terminal. Returns it, and whether some allocations could not be placed.
-async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Evaluation, bool), Failure> {
+async fn watch_one(context: &Context, id: &str, id_length: IdLength) -> Result<(Evaluation, bool), Failure> {
     let mut printed = PrintedState::default();
     let mut index = 0;
     loop {
@@ -103,11 +103,11 @@ async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Eva
         let request = Request::get(format!("{path}/allocations"));
         let to_failure = |error: &ApiError| Failure::request("reading allocations", error);
         let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
-        for line in printed.update(&response.value, &allocations.value.unwrap_or_default(), length) {
+        for line in printed.update(&response.value, &allocations.value.unwrap_or_default(), id_length) {
             print_detail(&line);
         }
         if response.value.status.is_terminal() {
-            print_final_status(context, &response.value, length);
+            print_final_status(context, &response.value, id_length);
             let unplaced = !response.value.failed_tg_allocs.is_empty() || !response.value.failed_groups.is_empty();
             return Ok((response.value, unplaced));
         }
@@ -126,9 +126,12 @@ fn evaluation_failure(id: &str, error: &ApiError) -> Failure {
 }
 
 /// Prints the final status of an evaluation and its placement failures.
-fn print_final_status(context: &Context, evaluation: &Evaluation, length: IdLength) {
-    let mut line =
-        format!("Evaluation {:?} finished with status {:?}", length.format(evaluation.id), evaluation.status.as_str());
+fn print_final_status(context: &Context, evaluation: &Evaluation, id_length: IdLength) {
+    let mut line = format!(
+        "Evaluation {:?} finished with status {:?}",
+        id_length.format(evaluation.id),
+        evaluation.status.as_str()
+    );
     if evaluation.failed_tg_allocs.is_empty() {
         return print_heading(context, &line);
     }
@@ -136,14 +139,14 @@ fn print_final_status(context: &Context, evaluation: &Evaluation, length: IdLeng
     print_heading(context, &line);
     for (group, metric) in &evaluation.failed_tg_allocs {
         print_detail(&placement::summary_line(group, metric));
-        for reason in placement::reasons(metric, "      ") {
+        for reason in placement::failure_reasons(metric, "      ") {
             println!("{reason}");
         }
     }
     if evaluation.blocked_eval.is_some() {
         print_detail(&format!(
             "Evaluation {:?} waiting for additional capacity to place remainder",
-            length.format(evaluation.blocked_eval)
+            id_length.format(evaluation.blocked_eval)
         ));
     }
 }
@@ -161,33 +164,38 @@ pub fn print_detail(text: &str) {
 /// The state that has already been printed.
 #[derive(Debug, Default)]
 struct PrintedState {
-    node: bool,
-    job: bool,
-    deployment: bool,
+    node_line_printed: bool,
+    job_line_printed: bool,
+    deployment_line_printed: bool,
     status: EvaluationStatus,
     allocations: BTreeMap<AllocationId, ClientStatus>,
 }
 
 impl PrintedState {
     /// Returns the lines for the changes since the previous call.
-    fn update(&mut self, evaluation: &Evaluation, allocations: &[AllocationListStub], length: IdLength) -> Vec<String> {
+    fn update(
+        &mut self,
+        evaluation: &Evaluation,
+        allocations: &[AllocationListStub],
+        id_length: IdLength,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
-        if !self.node && evaluation.node_id.is_some() {
-            self.node = true;
-            lines.push(format!("Evaluation triggered by node {:?}", length.format(evaluation.node_id)));
+        if !self.node_line_printed && evaluation.node_id.is_some() {
+            self.node_line_printed = true;
+            lines.push(format!("Evaluation triggered by node {:?}", id_length.format(evaluation.node_id)));
         }
-        if !self.job && !evaluation.job_id.is_empty() {
-            self.job = true;
+        if !self.job_line_printed && !evaluation.job_id.is_empty() {
+            self.job_line_printed = true;
             lines.push(format!("Evaluation triggered by job {:?}", &*evaluation.job_id));
         }
-        if !self.deployment && evaluation.deployment_id.is_some() {
-            self.deployment = true;
-            lines.push(format!("Evaluation within deployment: {:?}", length.format(evaluation.deployment_id)));
+        if !self.deployment_line_printed && evaluation.deployment_id.is_some() {
+            self.deployment_line_printed = true;
+            lines.push(format!("Evaluation within deployment: {:?}", id_length.format(evaluation.deployment_id)));
         }
         for allocation in allocations {
-            let id = length.format(allocation.id);
+            let id = id_length.format(allocation.id);
             let placement =
-                || format!("node {:?}, group {:?}", length.format(allocation.node_id), &*allocation.task_group);
+                || format!("node {:?}, group {:?}", id_length.format(allocation.node_id), &*allocation.task_group);
             match self.allocations.insert(allocation.id, allocation.client_status) {
                 None if allocation.create_index < evaluation.create_index => {
                     lines.push(format!("Allocation {id:?} modified: {}", placement()));
@@ -267,9 +275,9 @@ mod tests {
 
     #[test]
     fn deployment_status_takes_precedence_in_the_exit_code() {
-        let code = |unplaced, deployment: Option<DeploymentStatus>| {
+        let code = |has_unplaced_allocations, deployment: Option<DeploymentStatus>| {
             MonitorResult {
-                unplaced,
+                has_unplaced_allocations,
                 deployment: deployment.map(|status| DeploymentOutcome { status, rollback_status: None }),
             }
             .exit_code()

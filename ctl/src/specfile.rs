@@ -35,8 +35,8 @@ pub fn parse_api_json<T: serde::de::DeserializeOwned>(
     let to_failure = |error| Failure::new(format!("Failed to parse input {name}: {error}"));
     let keys: BTreeMap<String, serde::de::IgnoredAny> = serde_json::from_str(text).map_err(to_failure)?;
     for key in keys.keys().filter(|key| !known_keys.iter().any(|field| field.eq_ignore_ascii_case(key))) {
-        let hint =
-            nomadd_text::nearest(key, known_keys.iter().copied()).map(|field| format!("; did you mean {field:?}?"));
+        let hint = nomadd_text::closest_match(key, known_keys.iter().copied())
+            .map(|field| format!("; did you mean {field:?}?"));
         eprintln!("Warning: {name}: the unknown key {key:?} is ignored{}", hint.unwrap_or_default());
     }
     serde_json::from_str(text).map_err(to_failure)
@@ -53,7 +53,7 @@ impl Fields {
     }
 
     /// Like [`Self::parse`], but keeps unquoted numbers exactly as written.
-    pub fn parse_exact(name: &str, text: &str) -> Result<Self, Failure> {
+    pub fn parse_keeping_number_text(name: &str, text: &str) -> Result<Self, Failure> {
         Self::parse_with(name, text, NumberMode::AsWritten)
     }
 
@@ -72,7 +72,7 @@ impl Fields {
     pub fn with_api_names(mut self) -> Self {
         for key in self.entries.keys().cloned().collect::<Vec<_>>() {
             let renamed = snake_case(&key);
-            // If a file has both spellings, the API one is left over, and `finish` rejects it.
+            // If a file has both spellings, the API one is left over, and `reject_unknown_keys` rejects it.
             if !self.entries.contains_key(&renamed)
                 && let Some(entry) = self.entries.remove(&key)
             {
@@ -227,7 +227,7 @@ impl Fields {
 
     /// The failure for a required key that is absent. If it is only misspelt, that is what is reported.
     pub fn missing_key_failure(&self, key: &str, hint: &str) -> Failure {
-        match self.entries.iter().find(|(actual, _)| nomadd_text::nearest(actual, [key]).is_some()) {
+        match self.entries.iter().find(|(actual, _)| nomadd_text::closest_match(actual, [key]).is_some()) {
             Some((actual, entry)) => {
                 parse_failure(&entry.position, format!("{actual:?} is not known here; did you mean {key:?}?"))
             }
@@ -236,10 +236,10 @@ impl Fields {
     }
 
     /// Rejects any key that was not taken.
-    pub fn finish(self) -> Result<(), Failure> {
+    pub fn reject_unknown_keys(self) -> Result<(), Failure> {
         let Some((key, entry)) = self.entries.first_key_value() else { return Ok(()) };
         let known_keys = || self.known_keys.iter().copied();
-        let suggestion = nomadd_text::nearest(&snake_case(key), known_keys())
+        let suggestion = nomadd_text::closest_match(&snake_case(key), known_keys())
             .or_else(|| known_keys().find(|known| key.len() > 3 && known.starts_with(key.as_str())));
         let hint = match suggestion {
             Some(known) => format!("; did you mean {known:?}?"),
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(fields.take_map("meta").ok().flatten(), Some(BTreeMap::from([("x".into(), "1".into())])));
         assert_eq!(fields.take_strings("list").ok().flatten(), Some(vec!["u".into()]));
         assert_eq!(fields.take_string("description").ok().flatten(), None);
-        let failure = fields.finish().err().map(|failure| failure.message).unwrap_or_default();
+        let failure = fields.reject_unknown_keys().err().map(|failure| failure.message).unwrap_or_default();
         assert_eq!(failure, "Error parsing f.hcl:6:1: \"descripton\" is not known here; did you mean \"description\"?");
     }
 
@@ -295,7 +295,7 @@ mod tests {
         let mut fields = Fields::parse("f.hcl", "disabled_task_driver = []\n").unwrap();
         fields.take_strings("enabled_task_drivers").unwrap();
         fields.take_strings("disabled_task_drivers").unwrap();
-        assert!(fields.finish().unwrap_err().message.ends_with("did you mean \"disabled_task_drivers\"?"));
+        assert!(fields.reject_unknown_keys().unwrap_err().message.ends_with("did you mean \"disabled_task_drivers\"?"));
     }
 
     #[test]

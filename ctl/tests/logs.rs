@@ -79,7 +79,7 @@ fn query_parameter<'a>(target: &'a str, name: &str) -> &'a str {
     pairs.filter(|(key, _)| *key == name).map(|(_, value)| value).next_back().unwrap_or_default()
 }
 
-fn frame(file: u32, offset: usize, text: &str) -> String {
+fn log_frame(file: u32, offset: usize, text: &str) -> String {
     let data = base64::engine::general_purpose::STANDARD.encode(text);
     json!({ "File": format!("alloc/logs/t.stdout.{file}"), "Offset": offset, "Data": data }).to_string()
 }
@@ -112,10 +112,10 @@ fn follow_waits_for_the_first_allocation_and_resumes_after_a_dropped_connection(
             return MockResponse::Complete(json!(files).to_string());
         }
         match query_parameter(target, "offset") {
-            "0" => MockResponse::Truncated(frame(4, 6, "one\ntw")),
+            "0" => MockResponse::Truncated(log_frame(4, 6, "one\ntw")),
             "106" => {
                 let _once = LOG_WAS_READ.set(());
-                MockResponse::Complete(frame(4, 14, "o\nthree\n"))
+                MockResponse::Complete(log_frame(4, 14, "o\nthree\n"))
             }
             _ => MockResponse::NotFound,
         }
@@ -134,7 +134,7 @@ fn tail_prints_complete_lines_regardless_of_length() {
         |_| &["complete"],
         move |target| {
             let window: usize = query_parameter(target, "offset").parse().unwrap();
-            MockResponse::Complete(frame(0, text.len(), &text[text.len().saturating_sub(window)..]))
+            MockResponse::Complete(log_frame(0, text.len(), &text[text.len().saturating_sub(window)..]))
         },
     );
     assert_eq!(run_job_logs(&address, &["-n", "4"]).1, lines[5..]);
@@ -158,7 +158,7 @@ fn follow_fails_for_a_dead_job_without_allocations() {
 }
 
 #[test]
-fn logs_of_garbage_collected_allocations_come_from_the_journal() {
+fn logs_of_garbage_collected_allocations_come_from_the_systemd_journal() {
     let nodes = ["2", "3", "4", "5"].map(|digit| {
         let datacenter = if digit == "5" { "elsewhere" } else { "dc1" };
         let id = ID.replace('1', digit);

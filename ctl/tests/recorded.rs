@@ -60,7 +60,7 @@ fn serve(responses: Responses) -> String {
 }
 
 /// Like `serve`, but drops the first attempt of each read, as a restarting agent would.
-fn serve_restarting(responses: Responses) -> String {
+fn serve_dropping_first_attempts(responses: Responses) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -231,7 +231,7 @@ fn an_outdated_check_index_suggests_job_plan() {
 }
 
 #[test]
-fn waiting_for_a_batch_job_blocks_on_the_job() {
+fn waiting_for_a_batch_job_uses_a_blocking_query_on_the_job() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let status_with_index = |index: u64| format!("200 OK\r\nX-Nomad-Index: {index}");
     // The allocation has failed and will not change again. Only the job still changes.
@@ -272,7 +272,7 @@ fn wait_reports_that_an_unchanged_finished_batch_job_did_not_run() {
 }
 
 #[test]
-fn the_monitor_survives_an_agent_restart() {
+fn job_run_keeps_monitoring_across_an_agent_restart() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let register_body = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 9}}");
     let responses = [
@@ -283,7 +283,7 @@ fn the_monitor_survives_an_agent_restart() {
         mock_response("GET /v1/job/far", "200 OK", r#"{"Type": "batch", "Status": "dead", "JobModifyIndex": 9}"#),
         remote_job_file(),
     ];
-    let address = serve_restarting(responses.into());
+    let address = serve_dropping_first_attempts(responses.into());
     let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("Job \"far\" succeeded"), "{code}\n{out}\n{err}");
     // Two retries while the evaluation is monitored, and two while waiting for the outcome.

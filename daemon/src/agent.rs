@@ -25,9 +25,9 @@ use crate::control::AgentControl;
 use crate::data_dir::DataDirs;
 use crate::discovery::Discovery;
 use crate::forwarding::{ClientForwarder, ServerForwarder};
-use crate::hosts::{HostPort, Hosts};
+use crate::hosts::{HostPoolPort, Hosts};
 use crate::metrics_recorder::MetricsRecorder;
-use crate::network::Security;
+use crate::network::TransportSecurity;
 use crate::reload::Reloader;
 use crate::roles::{ClientRole, ServerRole};
 use crate::signals::{SignalAction, Signals};
@@ -142,13 +142,13 @@ async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow
         config.advertise_rpc = rpc_address(&config, &dirs.server).await;
     }
 
-    let security = Security::new(&config, &runtime)?;
+    let security = TransportSecurity::new(&config, &runtime)?;
     let network = security.network.clone();
 
-    let host_port = HostPort::bind(&config, &dirs).await?;
-    let host_address = host_port.as_ref().map(|port| port.advertise);
+    let host_pool_port = HostPoolPort::bind(&config, &dirs).await?;
+    let host_pool_address = host_pool_port.as_ref().map(|port| port.advertise);
     let server = match config.server.enabled {
-        true => Some(ServerRole::start(&config, &name, &dirs, host_address, &network, &runtime).await?),
+        true => Some(ServerRole::start(&config, &name, &dirs, host_pool_address, &network, &runtime).await?),
         false => None,
     };
     let discovery = Discovery::start(&config, &name, &dirs, &runtime).await;
@@ -160,7 +160,7 @@ async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow
         client_config.task_rlimits.extend(nofile_limit);
         client_config
             .attributes
-            .extend(host_address.map(|address| (ADDRESS_ATTRIBUTE.to_owned(), address.to_string())));
+            .extend(host_pool_address.map(|address| (ADDRESS_ATTRIBUTE.to_owned(), address.to_string())));
         client_config.discovery = discovery.for_client();
         ClientRole::start(&config, client_config, &dirs, server.as_ref(), &network, &runtime).await.map(Some)
     };
@@ -175,7 +175,7 @@ async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow
         discovery.stop().await;
         return Err(error);
     }
-    let hosts = Hosts::start(&config, &name, host_port, (server.as_ref(), client.as_ref()), &network, &runtime);
+    let hosts = Hosts::start(&config, &name, host_pool_port, (server.as_ref(), client.as_ref()), &network, &runtime);
 
     let server_id = server.as_ref().map(|role| role.raft.id().to_string()).unwrap_or_default();
     print_banner(&config, &listeners, client.as_ref().map(|role| &role.client), &server_id);
@@ -321,7 +321,7 @@ fn build_app(
             server: role.server.clone(),
             network: network.clone(),
             runtime: runtime.clone(),
-            node: client.map(|role| role.client.node_id()),
+            local_node_id: client.map(|role| role.client.node_id()),
         })),
         (None, Some(servers)) => Some(Arc::new(ClientForwarder { servers, network: network.clone() })),
         (None, None) => None,

@@ -26,7 +26,7 @@ pub fn start_reclaimer(runtime: &Runtime) {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::debug!(%error, "cannot start jemalloc's background thread; unused memory is released only during activity");
     }
-    let pool = runtime.pool.clone();
+    let thread_pool = runtime.blocking_pool.clone();
     runtime.tasks.spawn(TaskKind::Background, async move {
         let (mut had_burst, mut previous_cpu) = (true, cpu_time());
         loop {
@@ -36,7 +36,7 @@ pub fn start_reclaimer(runtime: &Runtime) {
                 had_burst = true;
             } else if std::mem::take(&mut had_burst) {
                 // Releasing gigabytes blocks for a while.
-                let _aborted_at_shutdown = pool.run(|| (purge(), unmap_code())).await;
+                let _aborted_at_shutdown = thread_pool.run(|| (purge(), unmap_code())).await;
             }
             previous_cpu = current_cpu;
         }

@@ -20,7 +20,7 @@ pub enum Action {
     /// Check the host.
     Doctor(doctor::Options),
     /// Show a snapshot file's metadata.
-    Inspect(PathBuf),
+    InspectSnapshot(PathBuf),
     /// Print the version.
     Version,
     /// Print a help text.
@@ -153,7 +153,7 @@ pub fn parse(arguments: &[String]) -> Result<Action, UsageError> {
         ["config", "validate", rest @ ..] => Ok(Action::Validate(rest.iter().map(PathBuf::from).collect())),
         ["doctor", rest @ ..] if has_help_flag(rest) => Ok(Action::Help(DOCTOR_HELP)),
         ["doctor", rest @ ..] => doctor_options(rest).map(Action::Doctor),
-        ["snapshot", "inspect", file] if !has_help_flag(&[file]) => Ok(Action::Inspect(PathBuf::from(file))),
+        ["snapshot", "inspect", file] if !has_help_flag(&[file]) => Ok(Action::InspectSnapshot(PathBuf::from(file))),
         ["snapshot", ..] => Err(UsageError::new(
             "Usage: nomadd snapshot inspect <file>\n\n  Verifies a file written by 'nomadctl operator snapshot \
              save' and prints its metadata.",
@@ -305,7 +305,7 @@ fn quoted(text: &str) -> String {
 
 fn suggestion(name: &str) -> String {
     let known = FLAGS.iter().map(|(known, _)| *known).chain(["config", "dev"]);
-    nomadd_text::nearest(name, known).map(|known| format!("; did you mean -{known}?")).unwrap_or_default()
+    nomadd_text::closest_match(name, known).map(|known| format!("; did you mean -{known}?")).unwrap_or_default()
 }
 
 const HELP: &str = "\

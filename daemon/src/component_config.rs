@@ -41,7 +41,7 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
         min_quorum: config.autopilot.min_quorum,
         server_stabilization_time: config.autopilot.server_stabilization_time,
     };
-    server.schedulers = settings.num_schedulers.unwrap_or(server.schedulers);
+    server.num_schedulers = settings.num_schedulers.unwrap_or(server.num_schedulers);
     server.heartbeats.grace = settings.heartbeat_grace;
     server.heartbeats.min_ttl = settings.min_heartbeat_ttl;
     server.heartbeats.max_per_second = settings.max_heartbeats_per_second;
@@ -118,8 +118,9 @@ pub fn gossip_tags(config: &Config, id: &str) -> BTreeMap<SharedStr, SharedStr> 
 pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<ClientConfig> {
     let settings = &config.client;
     let is_development = config.mode == Mode::Development;
-    let mut client = if is_development { ClientConfig::dev(&dirs.state) } else { ClientConfig::new(&dirs.state) };
-    client.state_dir = dirs.state.clone();
+    let mut client =
+        if is_development { ClientConfig::dev(&dirs.client_state) } else { ClientConfig::new(&dirs.client_state) };
+    client.state_dir = dirs.client_state.clone();
     client.alloc_dir = dirs.allocations.clone();
     client.host_volumes_dir = dirs.host_volumes.clone();
     client.host_volume_plugin_dir = dirs.host_volume_plugins.clone();

@@ -9,7 +9,7 @@ use nomadd_gossip::GossipKey;
 use nomadd_runtime::Runtime;
 use nomadd_text::error_chain;
 
-use crate::network::Security;
+use crate::network::TransportSecurity;
 use crate::{driver_config, integrations};
 
 const STARTUP_BLOCKED_NOTE: &str = "the agent does not start until this is fixed";
@@ -75,7 +75,7 @@ pub fn check_without_starting(loaded: &LoadedConfig) -> Result<Vec<String>, Stri
             Err(error) => return Err(format!("{block}: {error}")),
         }
     }
-    if let Err(error) = Security::new(config, &Runtime::real(1)) {
+    if let Err(error) = TransportSecurity::new(config, &Runtime::real(1)) {
         warnings.push(format!("{}; {STARTUP_BLOCKED_NOTE}", error_chain(&*error)));
     }
     Ok(warnings)

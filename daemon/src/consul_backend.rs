@@ -70,7 +70,7 @@ impl ConsulBackend {
 
     async fn servers_enforce_acls(&self) -> bool {
         let subscribe = || async {
-            let mut watch = self.cache.watch(token_key(""));
+            let mut watch = self.cache.watch(token_cache_key(""));
             drop(timeout(FIRST_GRANT_TIMEOUT, watch.value()).await);
             watch
         };
@@ -116,7 +116,7 @@ impl Backend for ConsulBackend {
         if token.len() > MAX_TOKEN_BYTES {
             return Err(backend_error(403, TokenRefusal::NotFound.message()));
         }
-        let value = self.cache.read(token_key(token), None).await.map_err(|error| backend_error(503, error))?;
+        let value = self.cache.read(token_cache_key(token), None).await.map_err(|error| backend_error(503, error))?;
         let grant = value.grant.as_ref().ok_or_else(|| backend_error(503, "the servers cannot check tokens yet"))?;
         let is_expired = grant.expires_at.is_some_and(|expiry| expiry <= self.runtime.clock.now());
         if let Some(rejection) = grant.refusal.or(is_expired.then_some(TokenRefusal::Expired)) {
@@ -200,7 +200,7 @@ impl Permissions for CatalogAcl {
     }
 }
 
-fn token_key(token: &str) -> DataKey {
+fn token_cache_key(token: &str) -> DataKey {
     DataKey::Token { secret: Redacted(token.to_owned()) }
 }
 

@@ -62,12 +62,13 @@ impl AgentControl {
     }
 
     fn stats(&self) -> BTreeMap<String, BTreeMap<String, String>> {
-        let group = |rows: Vec<(&str, String)>| rows.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+        let to_map =
+            |fields: Vec<(&str, String)>| fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let mut stats = BTreeMap::from([("runtime".to_owned(), self.runtime_stats())]);
         if let Some(server) = &self.server {
             let raft = server.raft().stats();
             let regions = server.cluster().map_or(1, |cluster| cluster.regions().len());
-            let nomad = group(vec![
+            let nomad = to_map(vec![
                 ("server", "true".into()),
                 ("leader", raft.role.to_string().eq("Leader").to_string()),
                 ("leader_addr", nomadd_server::status::leader(server)),
@@ -76,7 +77,7 @@ impl AgentControl {
             ]);
             stats.insert("nomad".to_owned(), nomad);
             let configuration = server.raft().configuration();
-            let raft = group(vec![
+            let raft = to_map(vec![
                 ("state", raft.role.to_string()),
                 ("term", raft.term.to_string()),
                 ("last_log_index", raft.last_log_index.to_string()),
@@ -98,7 +99,7 @@ impl AgentControl {
             // A development agent does not gossip, and is its own only member.
             let gossip = server.cluster().map(|cluster| cluster.gossip().stats()).unwrap_or_default();
             let count = |status| gossip.members.get(&status).copied().unwrap_or(0).to_string();
-            let serf = group(vec![
+            let serf = to_map(vec![
                 ("members", gossip.members.values().sum::<usize>().max(1).to_string()),
                 ("failed", count(Status::Failed)),
                 ("left", count(Status::Left)),
@@ -110,25 +111,25 @@ impl AgentControl {
             stats.insert("serf".to_owned(), serf);
         }
         if let Some(client) = &self.client {
-            let rows = group(vec![
+            let fields = to_map(vec![
                 ("node_id", client.node_id().to_string()),
                 ("known_servers", self.known_servers().join(",")),
                 ("num_allocations", client.allocations().len().to_string()),
                 ("last_heartbeat", self.runtime.clock.now().since(client.last_contact()).to_string()),
                 ("heartbeat_ttl", client.heartbeat_ttl().to_string()),
             ]);
-            stats.insert("client".to_owned(), rows);
+            stats.insert("client".to_owned(), fields);
         }
         stats
     }
 
     fn runtime_stats(&self) -> BTreeMap<String, String> {
-        let tasks: usize = self.runtime.tasks.running_counts().values().sum();
+        let async_task_count: usize = self.runtime.tasks.running_counts().values().sum();
         BTreeMap::from([
             ("arch".to_owned(), std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64")),
             ("kernel.name".to_owned(), "linux".to_owned()),
             ("version".to_owned(), crate::VERSION.to_owned()),
-            ("tasks".to_owned(), tasks.to_string()),
+            ("tasks".to_owned(), async_task_count.to_string()),
             ("cpu_count".to_owned(), std::thread::available_parallelism().map_or(1, usize::from).to_string()),
         ])
     }
@@ -169,13 +170,13 @@ impl AgentHandle for AgentControl {
             .await;
         replaced.map_err(|error| format!("none of these servers responded, so the list is unchanged: {error}"))
     }
-    fn prometheus(&self, sampled: &[Gauge]) -> String {
+    fn prometheus(&self, sampled_gauges: &[Gauge]) -> String {
         self.update_gauges();
-        self.recorder.prometheus(sampled)
+        self.recorder.prometheus(sampled_gauges)
     }
-    fn metrics(&self, sampled: &[Gauge]) -> MetricsSummary {
+    fn metrics(&self, sampled_gauges: &[Gauge]) -> MetricsSummary {
         self.update_gauges();
-        self.recorder.summary(self.runtime.clock.now(), sampled)
+        self.recorder.summary(self.runtime.clock.now(), sampled_gauges)
     }
 }
 

@@ -16,7 +16,7 @@ pub struct DataDirs {
     /// The server's data.
     pub server: PathBuf,
     /// The client's state.
-    pub state: PathBuf,
+    pub client_state: PathBuf,
     /// The allocations.
     pub allocations: PathBuf,
     /// Dynamic host volumes.
@@ -44,7 +44,7 @@ impl DataDirs {
             |configured: &Option<PathBuf>, name: &str| configured.clone().unwrap_or_else(|| root.join(name));
         Self {
             server: or_default(&config.server.data_dir, "server"),
-            state: or_default(&config.client.state_dir, "client"),
+            client_state: or_default(&config.client.state_dir, "client"),
             allocations: or_default(&config.client.alloc_dir, "alloc"),
             host_volumes: or_default(&config.client.host_volumes_dir, "host_volumes"),
             host_volume_plugins: or_default(&config.client.host_volume_plugin_dir, "host_volume_plugins"),
@@ -56,7 +56,7 @@ impl DataDirs {
     /// their files and container volumes.
     fn state_dirs(&self, config: &Config) -> Vec<PathBuf> {
         let volumes = images_dir(&self.allocations).join("volumes");
-        let client_dirs = [self.allocations.clone(), self.state.clone(), volumes];
+        let client_dirs = [self.allocations.clone(), self.client_state.clone(), volumes];
         let client_dirs = client_dirs.into_iter().filter(|_| config.client.enabled);
         client_dirs.chain(config.server.enabled.then(|| self.server.clone())).collect()
     }
@@ -106,7 +106,7 @@ impl DataDirs {
             // This comes first: missing parents get its mode, and tasks of other users must traverse them too.
             (config.client.enabled, &dirs.allocations),
             (config.server.enabled, &dirs.server),
-            (config.client.enabled, &dirs.state),
+            (config.client.enabled, &dirs.client_state),
         ];
         for (_, directory) in required.into_iter().filter(|(enabled, _)| *enabled) {
             let mode = if *directory == dirs.allocations { 0o711 } else { 0o700 };
@@ -141,7 +141,7 @@ mod tests {
         config.server.enabled = true;
         let dirs = DataDirs::prepare(&config).unwrap();
         let mode = |directory: &PathBuf| std::fs::metadata(directory).unwrap().permissions().mode() & 0o777;
-        let modes = [&data, &dirs.allocations, &dirs.server, &dirs.state].map(mode);
+        let modes = [&data, &dirs.allocations, &dirs.server, &dirs.client_state].map(mode);
         assert_eq!(modes, [0o711, 0o711, 0o700, 0o700]);
     }
 

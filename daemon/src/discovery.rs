@@ -32,7 +32,7 @@ pub struct Discovery {
     cache: Arc<OnceLock<Cache>>,
     listeners: Arc<SharedListeners>,
     resolver: Option<Arc<TaskResolver>>,
-    route: Option<Route>,
+    dns_route: Option<Route>,
 }
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Discovery {
             true => task_resolver(&listeners, bridge, config, dirs, runtime).await,
             false => None,
         };
-        let route = match has_dns && settings.systemd_resolved {
+        let dns_route = match has_dns && settings.systemd_resolved {
             true => Route::add(&listeners).await.unwrap_or_else(|error| {
                 tracing::warn!(
                     "this host does not resolve .consul and .nomad names: {error}. Set discovery.systemd_resolved = \
@@ -80,7 +80,7 @@ impl Discovery {
             }),
             false => None,
         };
-        Self { cache, listeners: Arc::new(SharedListeners(listeners)), resolver, route }
+        Self { cache, listeners: Arc::new(SharedListeners(listeners)), resolver, dns_route }
     }
 
     /// The discovery settings for the client's allocation networks.
@@ -117,7 +117,7 @@ impl Discovery {
         if let Some(resolver) = self.resolver {
             resolver.stop().await;
         }
-        if let Some(route) = self.route {
+        if let Some(route) = self.dns_route {
             route.remove().await;
         }
     }
@@ -130,18 +130,23 @@ async fn task_resolver(
     dirs: &DataDirs,
     runtime: &Runtime,
 ) -> Option<Arc<TaskResolver>> {
-    let serve_dns = |address: Ipv4Addr, peers| {
-        let port = listeners.serve_redirected(address, peers);
+    let serve_dns = |address: Ipv4Addr, allowed_callers| {
+        let port = listeners.serve_redirected(address, allowed_callers);
         port.inspect_err(|error| tracing::warn!("DNS for tasks is not served on {address}: {error}")).ok()
     };
-    let host_port = serve_dns(Ipv4Addr::LOCALHOST, None)?;
+    let loopback_dns_port = serve_dns(Ipv4Addr::LOCALHOST, None)?;
     let bridge = bridge.and_then(|bridge| {
         let interface = config.client.network.bridge_name.clone();
         Some(BridgeTarget { interface, gateway: bridge.addr(), port: serve_dns(bridge.addr(), Some(bridge))? })
     });
-    let file = dirs.state.join("resolv.conf");
-    let settings = resolver::Config { file, host_port, bridge, forwarded_ttl: nomadd_discovery::FORWARDED_TTL };
-    let resolver = TaskResolver::new(settings, runtime.pool.clone());
+    let host_resolv_conf_path = dirs.client_state.join("resolv.conf");
+    let settings = resolver::Config {
+        host_resolv_conf_path,
+        loopback_dns_port,
+        bridge,
+        forwarded_ttl: nomadd_discovery::FORWARDED_TTL,
+    };
+    let resolver = TaskResolver::new(settings, runtime.blocking_pool.clone());
     resolver.resume().await;
     Some(Arc::new(resolver))
 }
@@ -154,7 +159,7 @@ fn gateway(subnet: &str) -> Option<Ipv4Net> {
 
 impl ReleasePorts for SharedListeners {
     fn release<'a>(&'a self, ports: &'a [u16]) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-        Box::pin(self.0.release(ports))
+        Box::pin(self.0.release_ports(ports))
     }
 }
 

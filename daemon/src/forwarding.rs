@@ -18,7 +18,7 @@ pub struct ServerForwarder {
     pub server: Server,
     pub network: Network,
     pub runtime: Runtime,
-    pub node: Option<NodeId>,
+    pub local_node_id: Option<NodeId>,
 }
 
 impl ServerForwarder {
@@ -69,7 +69,7 @@ impl Forwarder for ServerForwarder {
         Ok(Peer::Region(name.to_owned(), chosen.rpc_address))
     }
     async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
-        if self.node == Some(id) {
+        if self.local_node_id == Some(id) {
             return Ok(Peer::Local);
         }
         if self.server.streams().is_connected(id) {

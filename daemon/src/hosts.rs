@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nomadd_config::{Config, Mode};
-use nomadd_gossip::hosts::{Credentials, HostGossipPool, LocalHost, PoolCredentials};
+use nomadd_gossip::hosts::{HostGossipPool, LocalHost, NodeCredentials, PoolCredentials};
 use nomadd_gossip::{Sockets, Timing};
 use nomadd_model::Host;
 use nomadd_rpc::connection::call;
@@ -23,7 +23,7 @@ use nomadd_server::Server;
 use nomadd_server::members::hosts as issuer;
 use tokio::sync::watch;
 
-use self::store::Store;
+use self::store::MembershipStore;
 use crate::advertise::preferred_address;
 use crate::data_dir::DataDirs;
 use crate::roles::{ClientRole, ServerRole};
@@ -42,11 +42,11 @@ const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(60);
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bound gossip port. It is bound before the server and client start, because both advertise it.
-pub struct HostPort {
+pub struct HostPoolPort {
     sockets: Sockets,
     /// Where other members reach it.
     pub advertise: SocketAddr,
-    store: Store,
+    store: MembershipStore,
 }
 
 /// This agent's view of the region's hosts. Clones share the same state.
@@ -55,18 +55,18 @@ pub struct Hosts {
     local: LocalHost,
     pool: Option<HostGossipPool>,
     server: Option<Server>,
-    node: Option<(Arc<dyn Connection>, Credentials)>,
+    node_connection: Option<(Arc<dyn Connection>, NodeCredentials)>,
 }
 
 /// The state shared by a member's async tasks.
 struct Membership {
     pool: HostGossipPool,
-    store: Store,
+    store: MembershipStore,
     seeds: watch::Sender<Vec<SocketAddr>>,
     runtime: Runtime,
 }
 
-impl HostPort {
+impl HostPoolPort {
     /// Binds the port. A failure is fatal only for an explicitly configured port, because an agent works without
     /// gossip.
     pub async fn bind(config: &Config, dirs: &DataDirs) -> anyhow::Result<Option<Self>> {
@@ -84,7 +84,7 @@ impl HostPort {
     }
 
     async fn try_bind(config: &Config, dirs: &DataDirs) -> anyhow::Result<Self> {
-        let store = Store::open(config, dirs);
+        let store = MembershipStore::open(config, dirs);
         let ip = config.serf.first().map_or([0, 0, 0, 0].into(), SocketAddr::ip);
         let resolved = tokio::net::lookup_host(&config.advertise_serf).await;
         let advertise = resolved.ok().and_then(|resolved| preferred_address(SocketAddr::new(ip, 0), resolved));
@@ -129,7 +129,7 @@ impl Hosts {
     pub fn start(
         config: &Config,
         name: &str,
-        port: Option<HostPort>,
+        port: Option<HostPoolPort>,
         (server, client): (Option<&ServerRole>, Option<&ClientRole>),
         network: &Network,
         runtime: &Runtime,
@@ -143,11 +143,14 @@ impl Hosts {
             node_id: client.map(|role| role.client.node_id().to_string()),
         };
         let server = server.map(|role| role.server.clone());
-        let node = client.map(|role| {
-            (Arc::clone(&role.connection), Credentials { node: role.client.node_id(), secret: role.client.secret().0 })
+        let node_connection = client.map(|role| {
+            (
+                Arc::clone(&role.connection),
+                NodeCredentials { node: role.client.node_id(), secret: role.client.secret().0 },
+            )
         });
-        let Some(HostPort { sockets, advertise, store }) = port else {
-            return Self { local, pool: None, server, node };
+        let Some(HostPoolPort { sockets, advertise, store }) = port else {
+            return Self { local, pool: None, server, node_connection };
         };
         let pool = HostGossipPool::new(local.clone(), sockets, advertise, Timing::for_host_pool(), runtime.clone());
         let seeds = watch::Sender::default();
@@ -156,7 +159,7 @@ impl Hosts {
         if let Some(server) = &server {
             runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&membership).sync_from_local_server(server.clone()));
         }
-        if let (Some(role), Some((connection, credentials))) = (client, node.clone()) {
+        if let (Some(role), Some((connection, credentials))) = (client, node_connection.clone()) {
             let subscriber = subscription::Subscriber {
                 client: role.client.clone(),
                 connection,
@@ -170,12 +173,12 @@ impl Hosts {
         if let Some(servers) = client.and_then(|role| role.servers.clone()) {
             runtime.tasks.spawn(TaskKind::Gossip, server_discovery::run(membership, servers, config.region.clone()));
         }
-        Self { local, pool: Some(pool), server, node }
+        Self { local, pool: Some(pool), server, node_connection }
     }
 
     /// All hosts, by name: the members of the pool, and those that only a server knows because they do not gossip.
     pub async fn list(&self) -> Vec<Host> {
-        let known_to_server = match (&self.server, &self.node) {
+        let known_to_server = match (&self.server, &self.node_connection) {
             (Some(server), _) => issuer::list(server),
             (None, Some((connection, credentials))) => {
                 let request = tokio::time::timeout(LIST_TIMEOUT, call(&**connection, Method::NodeHosts, credentials));
@@ -213,7 +216,7 @@ fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, local: Host) -> Vec
 
 impl Membership {
     async fn apply_credentials(&self, credentials: PoolCredentials) {
-        if let Err(error) = self.pool.apply(credentials).await {
+        if let Err(error) = self.pool.apply_credentials(credentials).await {
             tracing::warn!("this agent does not gossip with the other hosts: {error}");
         }
     }

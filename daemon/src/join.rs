@@ -159,7 +159,7 @@ pub fn spawn_server_discovery(
                         (saved_path.clone(), format!("{configured_addresses:?}\n{}\n", current.join("\n")));
                     // If the write fails, the next start uses only the configured addresses.
                     let write = move || nomadd_fs::write_atomic(path, text.as_bytes(), 0o600, Durability::Unsynced);
-                    drop(runtime.pool.run(write).await);
+                    drop(runtime.blocking_pool.run(write).await);
                     last_saved = current;
                 }
                 if reachable.changed().await.is_err() {

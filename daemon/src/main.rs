@@ -68,7 +68,7 @@ fn run_agent_cli() -> ExitCode {
         Ok(cli::Action::Agent(options)) => agent::run(options),
         Ok(cli::Action::Validate(paths)) => agent::validate(&paths),
         Ok(cli::Action::Doctor(options)) => doctor::run(&options),
-        Ok(cli::Action::Inspect(path)) => snapshot::inspect(&path),
+        Ok(cli::Action::InspectSnapshot(path)) => snapshot::inspect(&path),
         Ok(cli::Action::Version) => {
             println!("nomadd v{VERSION} (compatible with Nomad v{NOMAD_VERSION})");
             ExitCode::SUCCESS

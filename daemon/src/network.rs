@@ -16,7 +16,7 @@ use nomadd_runtime::Runtime;
 #[derive(Clone, Debug)]
 pub struct Dialer(pub Network);
 
-impl std::fmt::Debug for Security {
+impl std::fmt::Debug for TransportSecurity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("TransportSecurity").finish_non_exhaustive()
     }
@@ -43,7 +43,7 @@ impl nomadd_raft::Peers for Dialer {
 
 /// The RPC network and the API's TLS settings. Both can reload their certificates.
 #[derive(Clone)]
-pub struct Security {
+pub struct TransportSecurity {
     /// The RPC transport to other agents.
     pub network: Network,
     https: Option<Arc<Https>>,
@@ -59,7 +59,7 @@ fn tls_files(tls: &Tls) -> Option<TlsFiles> {
     Some(TlsFiles { ca, cert, key, policy: TlsPolicy { min_version, suites } })
 }
 
-impl Security {
+impl TransportSecurity {
     /// Reads the certificates that the configuration names.
     pub fn new(config: &Config, runtime: &Runtime) -> anyhow::Result<Self> {
         let tls = &config.tls;

@@ -7,7 +7,7 @@ use nomadd_runtime::log::{Level, Log};
 
 use crate::agent;
 use crate::cli::Options;
-use crate::network::Security;
+use crate::network::TransportSecurity;
 use crate::{component_config, config_check, interfaces};
 
 /// The reloadable keys. A block includes all its keys.
@@ -32,7 +32,7 @@ pub struct Reloader {
     /// The agent's log.
     pub log: Log,
     /// The TLS settings.
-    pub security: Security,
+    pub security: TransportSecurity,
     /// The client, if there is one.
     pub client: Option<Client>,
 }

@@ -59,7 +59,7 @@ impl ServerRole {
         config: &Config,
         name: &str,
         dirs: &DataDirs,
-        host_address: Option<SocketAddr>,
+        host_pool_address: Option<SocketAddr>,
         network: &Network,
         runtime: &Runtime,
     ) -> anyhow::Result<Self> {
@@ -94,7 +94,7 @@ impl ServerRole {
             None
         } else {
             let mut tags = component_config::gossip_tags(config, &id);
-            tags.extend(host_address.map(|address| (ADDRESS_TAG.into(), address.to_string().into())));
+            tags.extend(host_pool_address.map(|address| (ADDRESS_TAG.into(), address.to_string().into())));
             Some(start_gossip(config, name, tags, dirs, keyring, runtime).await?)
         };
         if let Some(gossip) = &gossip {
@@ -227,7 +227,7 @@ fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runt
     let local = InProcess::new(Arc::new(role.rpc_service.clone()));
     let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), local, remote: Dialer(network.clone()) };
     let servers = ServerList::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
-    servers.pin_to_local(&config.advertise_rpc);
+    servers.use_only_local(&config.advertise_rpc);
     if role.gossip.is_some() {
         runtime.tasks.spawn(TaskKind::Background, failover_loop(servers.clone(), role.server.clone()));
     }
@@ -244,7 +244,7 @@ async fn failover_loop(servers: ServerList, server: Server) {
             last_healthy = Instant::now();
             if std::mem::take(&mut failed_over) {
                 tracing::info!("the local server is up to date again; the client has switched back to it");
-                servers.pin_to_local(&server.config().rpc_address);
+                servers.use_only_local(&server.config().rpc_address);
             }
         } else if !failed_over && last_healthy.elapsed() > FAILOVER_DELAY {
             let peers = peer_servers(&server);
@@ -298,7 +298,7 @@ impl ClientRole {
                     settings.servers.iter().chain(&settings.join.start).chain(&settings.join.retry).cloned().collect();
                 let dialer = Arc::new(Dialer(network.clone()));
                 let servers = ServerList::start(Vec::new(), &config.region, dialer, runtime.clone());
-                let saved_path = dirs.state.join("servers");
+                let saved_path = dirs.client_state.join("servers");
                 join::spawn_server_discovery(
                     servers.clone(),
                     configured,

@@ -14,7 +14,7 @@ use crate::ctl::{BackgroundCommand, CommandOutput, ctl};
 use crate::wait::wait_until;
 
 /// The configuration of an agent with its state on disk.
-pub const DURABLE_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
+pub const PERSISTENT_STATE_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
 
 /// Agents share this machine's network, so they serve DNS and the Consul API only if a test assigns ports.
 const NO_DISCOVERY_CONFIG: &str = "discovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
@@ -33,7 +33,7 @@ pub struct Agent {
     /// The directory with its configuration, data and log.
     pub directory: TempDir,
     /// The network namespace that it runs in, or `None` for this machine's.
-    pub namespace: Option<String>,
+    pub network_namespace: Option<String>,
     /// The binary that it is started from.
     pub program: PathBuf,
     arguments: Vec<String>,
@@ -85,8 +85,8 @@ impl Agent {
     }
 
     /// An agent with its state on disk, so that it can be killed and started again.
-    pub async fn durable() -> Self {
-        let agent = Self::start(&[], DURABLE_CONFIG).await;
+    pub async fn with_persistent_state() -> Self {
+        let agent = Self::start(&[], PERSISTENT_STATE_CONFIG).await;
         agent.wait_until_node_ready().await;
         agent
     }
@@ -132,7 +132,7 @@ impl Agent {
             rpc_port,
             serf_port,
             directory,
-            namespace: None,
+            network_namespace: None,
             program: binary("nomadd"),
             arguments,
         }
@@ -151,7 +151,7 @@ impl Agent {
     pub fn spawn(&mut self) {
         let log = File::options().create(true).append(true).open(self.log_path()).expect("the log opens");
         let mut command = Command::new(&self.program);
-        if let Some(namespace) = &self.namespace {
+        if let Some(namespace) = &self.network_namespace {
             command = Command::new("nsenter");
             // Only the network namespace is entered; cgroups and files are this machine's.
             command.arg(format!("--net=/run/netns/{namespace}")).arg(&self.program);
@@ -308,7 +308,7 @@ impl Drop for Agent {
             let _status = child.wait();
         }
         // The tasks of an agent without `-dev` outlive it, so kill those whose allocation is in this directory.
-        for pid in crate::process::with_environment(&self.directory.path().display().to_string()) {
+        for pid in crate::process::pids_with_environment(&self.directory.path().display().to_string()) {
             let _ignored = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
         }
         // Mounts of remaining allocations would prevent the removal of the directory.

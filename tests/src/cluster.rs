@@ -37,10 +37,10 @@ pub struct ExtraConfig {
 }
 
 /// Prepares a server with the given `bootstrap_expect`; `extra` goes into its `server` block.
-pub fn server(name: &str, expect: usize, extra: &str) -> Agent {
+pub fn server(name: &str, bootstrap_expect: usize, extra: &str) -> Agent {
     let host = unique_address();
     let text = format!(
-        "name = \"{name}\"\nbind_addr = \"{host}\"\nserver {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"
+        "name = \"{name}\"\nbind_addr = \"{host}\"\nserver {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {bootstrap_expect}\n{extra}}}\n"
     );
     Agent::prepare_at(&host, &[], &text)
 }

@@ -21,11 +21,11 @@ use std::sync::Mutex;
 
 use tempfile::TempDir;
 
-pub use ground_truth::{StartLog, running_allocations};
+pub use ground_truth::{TaskStartLog, running_allocations};
 pub use host::Host;
 pub use lab_cluster::{CLIENT_CONFIG, LabCluster, server_config};
 pub use systemd_host::SystemdHost;
-pub use writer::Writer;
+pub use writer::BackgroundWriter;
 
 /// The prefix of all lab directories; the PID of the test process follows it.
 const DIR_PREFIX: &str = "nomadd-hosts-";
@@ -74,9 +74,9 @@ impl Lab {
 
     /// Boots a host with the next address.
     pub fn add_host(&self, name: &str) -> Host {
-        Host::boot(self.directory.path(), name, self.next_number())
+        Host::boot(self.directory.path(), name, self.next_host_number())
     }
-    fn next_number(&self) -> u8 {
+    fn next_host_number(&self) -> u8 {
         let mut last = self.last_host_number.lock().expect("the lock is not poisoned");
         *last += 1;
         *last
@@ -134,8 +134,8 @@ fn remove_leftovers() {
 }
 
 /// Removes the cgroups of started allocations, which powered-off hosts leave behind empty.
-fn remove_allocation_cgroups(shared: &Path) {
-    let start_log = StartLog::read(shared);
+fn remove_allocation_cgroups(shared_dir: &Path) {
+    let start_log = TaskStartLog::read(shared_dir);
     let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
     for slice_dir in hierarchies.flatten().map(|entry| entry.path().join("nomad.slice")) {
         for entry in std::fs::read_dir(slice_dir).into_iter().flatten().flatten() {

@@ -16,7 +16,7 @@ pub fn all_pids() -> Vec<u32> {
 }
 
 /// Processes whose environment contains a text, such as the path of an allocation.
-pub fn with_environment(text: &str) -> Vec<u32> {
+pub fn pids_with_environment(text: &str) -> Vec<u32> {
     let contains = |pid: &u32| file_contains(Path::new(&format!("/proc/{pid}/environ")), text.as_bytes());
     all_pids().into_iter().filter(|pid| *pid != std::process::id()).filter(contains).collect()
 }

@@ -25,7 +25,7 @@ pub struct Settings {
     /// How many connections they share for each server.
     pub connections: usize,
     /// The number of the first node. The ranges of two such processes must not overlap.
-    pub first_number: usize,
+    pub first_node_number: usize,
     /// Certificates, when the servers speak TLS.
     pub tls: Option<TlsFiles>,
 }
@@ -94,7 +94,7 @@ pub fn start(settings: &Settings, runtime: &Runtime) -> anyhow::Result<Arc<Count
         let dial = Arc::clone(&dialers[number % dialers.len()]) as Arc<dyn Dial>;
         let servers = ServerList::start(settings.servers.clone(), "global", dial, runtime.clone());
         let node = node::SimulatedNode::new(
-            settings.first_number + number,
+            settings.first_node_number + number,
             Arc::new(servers),
             Arc::clone(&counts),
             runtime.clone(),

@@ -97,13 +97,13 @@ pub struct VmConfig {
     /// Memory, in MiB.
     pub memory_mib: u32,
     /// Sockets on which disks are served over NBD ([`Disk::attach`]): /dev/vda and so on.
-    pub disks: Vec<PathBuf>,
+    pub disk_sockets: Vec<PathBuf>,
     /// Further disk images. Writes go to a temporary overlay that is discarded at power-off.
-    pub images: Vec<PathBuf>,
+    pub disk_images: Vec<PathBuf>,
     /// How many processors it has.
     pub processors: u32,
     /// The effect of a reboot.
-    pub reboot: OnReboot,
+    pub on_reboot: OnReboot,
     /// Forwarded ports, as pairs of a local loopback port and a guest port. The guest is 10.0.2.15 and sees this host
     /// as 10.0.2.2.
     pub port_forwards: Vec<(u16, u16)>,
@@ -128,12 +128,21 @@ impl Vm {
     /// Powers the machine on. Its serial console is appended to a file.
     pub fn boot(config: &VmConfig, console: &Path) -> Self {
         let tsc_arg = tsc_parameter();
-        let VmConfig { kernel, initrd, kernel_args, memory_mib, disks, images, processors, reboot, port_forwards } =
-            config;
+        let VmConfig {
+            kernel,
+            initrd,
+            kernel_args,
+            memory_mib,
+            disk_sockets,
+            disk_images,
+            processors,
+            on_reboot,
+            port_forwards,
+        } = config;
         let threads = if *processors > 1 { "multi" } else { "single" };
         let mut qemu = Command::new("setpriv");
         qemu.args(["--pdeathsig", "KILL", "--", QEMU, "-nodefaults", "-no-user-config"])
-            .args((*reboot == OnReboot::PowerOff).then_some("-no-reboot"))
+            .args((*on_reboot == OnReboot::PowerOff).then_some("-no-reboot"))
             .args(["-display", "none", "-machine", "pc", "-accel", &format!("tcg,thread={threads}"), "-cpu", "max"])
             .args(["-smp", &processors.to_string(), "-m", &memory_mib.to_string()])
             .args(["-chardev", &format!("file,id=console,append=on,path={}", console.display())])
@@ -147,7 +156,7 @@ impl Vm {
                 "-append",
                 &format!("console=ttyS0 quiet panic=-1 tsc=reliable {tsc_arg} no_timer_check {kernel_args}"),
             ]);
-        for (number, socket) in disks.iter().enumerate() {
+        for (number, socket) in disk_sockets.iter().enumerate() {
             let socket = socket.display();
             qemu.args([
                 "-blockdev",
@@ -158,7 +167,7 @@ impl Vm {
                 ),
             ]);
         }
-        for image in images {
+        for image in disk_images {
             qemu.args(["-drive", &format!("file={},format=raw,if=virtio,snapshot=on", image.display())]);
         }
         let forward_option =

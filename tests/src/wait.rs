@@ -16,11 +16,11 @@ pub async fn wait_until<T, E: Debug, F: Future<Output = Result<T, E>>>(
     description: &str,
     condition: impl FnMut() -> F,
 ) -> T {
-    until_with_timeout(DEFAULT_TIMEOUT, description, condition).await
+    wait_until_with_timeout(DEFAULT_TIMEOUT, description, condition).await
 }
 
 /// Like [`wait_until`], with a custom timeout for slow operations.
-pub async fn until_with_timeout<T, E: Debug, F: Future<Output = Result<T, E>>>(
+pub async fn wait_until_with_timeout<T, E: Debug, F: Future<Output = Result<T, E>>>(
     timeout: Duration,
     description: &str,
     mut condition: impl FnMut() -> F,

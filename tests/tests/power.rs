@@ -36,8 +36,8 @@ fn env_number(name: &str, default: u64) -> u64 {
 }
 
 /// Writes until the power is cut at a moment that the seed chooses. `ledger` records which writes were acknowledged.
-async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64, timing: CutTiming) {
-    let seed = splitmix64(seed ^ splitmix64(cut));
+async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut_number: u64, timing: CutTiming) {
+    let seed = splitmix64(seed ^ splitmix64(cut_number));
     let writes = WRITES_PER_CUT.start + seed % (WRITES_PER_CUT.end - WRITES_PER_CUT.start);
     let workers = ledger.spawn_writers(&server.api());
     ledger.wait_for_acks(writes, || server.console_tail()).await;
@@ -48,7 +48,7 @@ async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64
         worker.await.unwrap();
     }
     println!(
-        "cut {cut}: {} acknowledged in total, {} in flight, {} flushes; not flushed: {} sectors kept, {} lost; log \
+        "cut {cut_number}: {} acknowledged in total, {} in flight, {} flushes; not flushed: {} sectors kept, {} lost; log \
          at boot: {}",
         ledger.acknowledged(),
         ledger.in_flight(),

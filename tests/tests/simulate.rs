@@ -13,13 +13,13 @@
 
 mod simulate {
     pub mod autopilot;
-    pub mod children;
+    pub mod child_jobs;
     pub mod disk;
-    pub mod exclusion;
     pub mod history;
     pub mod host;
     pub mod invariants;
     pub mod mutant;
+    pub mod mutual_exclusion;
     pub mod nemesis;
     pub mod net;
     pub mod node;
@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use simulate::history::self_test;
+use simulate::history::test_linearizability_checker;
 use simulate::mutant::Mutant;
 use simulate::run::{Outcome, catch_panics, simulate as run};
 
@@ -69,7 +69,7 @@ fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Ou
                         return;
                     }
                     let outcome = run(seed, mutant);
-                    for (counter, occurrences) in &outcome.counts {
+                    for (counter, occurrences) in &outcome.counters {
                         *totals.lock().unwrap().entry(counter).or_default() += occurrences;
                     }
                     if !outcome.violations.is_empty() {
@@ -89,14 +89,17 @@ fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Ou
 }
 
 fn report_outcome(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, max_lines: usize) {
-    let skipped = outcome.lines.len().saturating_sub(max_lines);
+    let skipped = outcome.trace_lines.len().saturating_sub(max_lines);
     if skipped > 0 {
         println!("… {skipped} lines before; replay the seed for all of them");
     }
-    outcome.lines.iter().skip(skipped).for_each(|line| println!("{line}"));
+    outcome.trace_lines.iter().skip(skipped).for_each(|line| println!("{line}"));
     let mutant = mutant.map(|mutant| format!(" MUTANT={}", mutant.name())).unwrap_or_default();
     let result = if outcome.violations.is_empty() { "passed" } else { "failed" };
-    println!("seed {seed} {result} (trace {:016x}); replay it with: make simulate SEED={seed}{mutant}", outcome.hash);
+    println!(
+        "seed {seed} {result} (trace {:016x}); replay it with: make simulate SEED={seed}{mutant}",
+        outcome.trace_hash
+    );
 }
 
 fn check_seeds(first: u64, count: u64) -> bool {
@@ -134,18 +137,22 @@ fn finds_mutant(mutant: Mutant, first: u64, count: u64) -> bool {
 
 fn is_deterministic(seed: u64) -> bool {
     let (first, second) = (run(seed, None), run(seed, None));
-    if first.hash == second.hash {
-        println!("seed {seed} gives the same trace twice ({:016x}, {} lines)", first.hash, first.lines.len());
+    if first.trace_hash == second.trace_hash {
+        println!(
+            "seed {seed} gives the same trace twice ({:016x}, {} lines)",
+            first.trace_hash,
+            first.trace_lines.len()
+        );
         return true;
     }
-    let divergence = first.lines.iter().zip(&second.lines).find(|(a, b)| a != b);
+    let divergence = first.trace_lines.iter().zip(&second.trace_lines).find(|(a, b)| a != b);
     println!("seed {seed} gives two traces; they diverge at {divergence:?} (MESSAGES=1 shows every message)");
     false
 }
 
 fn main() -> ExitCode {
     catch_panics();
-    self_test();
+    test_linearizability_checker();
     let (mut count, mut first, mut mutant) = (None, None, None);
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -181,9 +188,9 @@ fn main() -> ExitCode {
         }
         (None, Some(seed), None) => {
             let outcome = run(seed, None);
-            outcome.lines.iter().for_each(|line| println!("{line}"));
+            outcome.trace_lines.iter().for_each(|line| println!("{line}"));
             if outcome.violations.is_empty() {
-                println!("seed {seed} passed (trace {:016x}); {:?}", outcome.hash, outcome.counts);
+                println!("seed {seed} passed (trace {:016x}); {:?}", outcome.trace_hash, outcome.counters);
             } else {
                 report_outcome(seed, &outcome, None, 1);
             }

@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::failure::{CommandResult, format_error_chain};
 
-const WARNING: u8 = 1;
-const CRITICAL: u8 = 2;
+const EXIT_WARNING: u8 = 1;
+const EXIT_CRITICAL: u8 = 2;
 
 /// Arguments of `check`.
 #[derive(Debug, clap::Args)]
@@ -61,7 +61,7 @@ struct CheckFailure {
 
 impl CheckFailure {
     fn critical(message: String) -> Self {
-        Self { code: CRITICAL, message: Some(message) }
+        Self { code: EXIT_CRITICAL, message: Some(message) }
     }
 }
 
@@ -71,7 +71,7 @@ fn check_stats(stats: &BTreeMap<String, BTreeMap<String, String>>, args: &Args) 
         let peer_count = stats.get("raft").and_then(|raft| raft.get("num_peers")?.parse().ok()).unwrap_or(0);
         return require_count("peers", peer_count, args.min_peers);
     }
-    let Some(client) = stats.get("client") else { return Err(CheckFailure { code: WARNING, message: None }) };
+    let Some(client) = stats.get("client") else { return Err(CheckFailure { code: EXIT_WARNING, message: None }) };
     let duration = |name: &str| client.get(name).and_then(|text| Duration::parse(text).ok());
     if let (Some(last_heartbeat), Some(ttl)) = (duration("last_heartbeat"), duration("heartbeat_ttl"))
         && last_heartbeat > ttl
@@ -114,6 +114,9 @@ mod tests {
             &[("known_servers", "a:1"), ("last_heartbeat", "30s"), ("heartbeat_ttl", "12s")],
             Err("last heartbeat was \"30s\" time ago, expected heartbeat ttl: \"12s\""),
         );
-        assert_eq!(check_stats(&BTreeMap::new(), &Args { min_peers: 0, min_servers: 1 }).unwrap_err().code, WARNING);
+        assert_eq!(
+            check_stats(&BTreeMap::new(), &Args { min_peers: 0, min_servers: 1 }).unwrap_err().code,
+            EXIT_WARNING
+        );
     }
 }

@@ -145,7 +145,7 @@ async fn list_by_prefix<T: DeserializeOwned>(
     if prefix.chars().count() < 2 {
         return Err(Failure::new("Identifier must contain at least two characters."));
     }
-    let request = Request::get(path).query("prefix", even_prefix(prefix));
+    let request = Request::get(path).query("prefix", even_length_prefix(prefix));
     let response = client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::request(action, &error))?;
     let lowercase_prefix = prefix.to_lowercase();
     Ok(response
@@ -157,7 +157,7 @@ async fn list_by_prefix<T: DeserializeOwned>(
 }
 
 /// Drops the last digit of an odd-length prefix, because servers match IDs by whole bytes.
-fn even_prefix(prefix: &str) -> &str {
+fn even_length_prefix(prefix: &str) -> &str {
     let digits = prefix.chars().filter(|c| *c != '-').count();
     match prefix.char_indices().next_back() {
         Some((index, last)) if digits % 2 == 1 && last != '-' => &prefix[..index],
@@ -189,7 +189,7 @@ mod tests {
         for (prefix, expected) in
             [("6a", "6a"), ("6a3", "6a"), ("de10d033-0", "de10d033-"), ("de10d033-", "de10d033"), ("zzz", "zz")]
         {
-            assert_eq!(even_prefix(prefix), expected);
+            assert_eq!(even_length_prefix(prefix), expected);
         }
     }
 }

@@ -117,6 +117,6 @@ async fn login_with_oidc(method: &AclAuthMethod, address: &str, context: &Contex
         let reason = printable(format!("{error} {description}").trim());
         Err(Failure::new(format!("Error performing login: the provider refused it: {reason}")))
     };
-    redirect.finish(result.is_ok()).await;
+    redirect.respond_with_outcome(result.is_ok()).await;
     result
 }

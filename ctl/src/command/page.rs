@@ -8,7 +8,7 @@ use crate::text::shell_quote;
 
 /// The pagination flags.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub struct Page {
+pub struct PageFlags {
     /// Maximum number of results per page
     #[arg(long, value_name = "COUNT")]
     per_page: Option<u64>,
@@ -17,7 +17,7 @@ pub struct Page {
     page_token: String,
 }
 
-impl Page {
+impl PageFlags {
     /// Returns the list options that request this page.
     pub fn options(&self) -> ListOptions {
         ListOptions { per_page: self.per_page, next_token: self.page_token.clone(), ..ListOptions::default() }

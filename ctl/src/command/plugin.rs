@@ -94,7 +94,7 @@ fn format_table(plugins: &[CSIPluginListStub]) -> String {
 }
 
 fn format_details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
-    let head = KeyValueBlock::new()
+    let header = KeyValueBlock::new()
         .with("ID", &plugin.id)
         .with("Provider", &plugin.provider)
         .with("Version", &plugin.version)
@@ -102,7 +102,7 @@ fn format_details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String 
         .with("Controllers Expected", plugin.controllers_expected)
         .with("Nodes Healthy", plugin.nodes_healthy)
         .with("Nodes Expected", plugin.nodes_expected);
-    let mut parts = vec![head.render()];
+    let mut parts = vec![header.render()];
     if args.short {
         return parts.concat();
     }

@@ -58,15 +58,15 @@ fn checked_path<'a>(path: &'a str, context: &Context) -> Result<&'a str, Failure
     }
 }
 
-/// Explains a check-and-set conflict. `override_with` is text such as "-force or ", which offers an alternative to
+/// Explains a check-and-set conflict. `alternative_flag_text` is text such as "-force or ", which offers an alternative to
 /// passing the current index.
-fn conflict_failure(check_index: Option<u64>, current: &VariableMetadata, override_with: &str) -> Failure {
+fn conflict_failure(check_index: Option<u64>, current: &VariableMetadata, alternative_flag_text: &str) -> Failure {
     let index = current.modify_index;
     let text = match check_index {
         Some(provided_index) if index != 0 && index != provided_index => format!(
             "Your provided check-index ({provided_index}) does not match the server-side index ({index}).\n    \
              The server-side item was last updated on {}. If you are sure\n    \
-             you want to perform this operation, add the {override_with}-check-index={index} flag\n    \
+             you want to perform this operation, add the {alternative_flag_text}-check-index={index} flag\n    \
              before the positional arguments.",
             text::local_time(Time(current.modify_time))
         ),

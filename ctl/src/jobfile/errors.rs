@@ -4,7 +4,7 @@
 //! messages.
 
 use nomadd_api::ApiError;
-use nomadd_jobspec::{Source, TaskError, locate};
+use nomadd_jobspec::{Source, TaskError, locate_task_errors};
 
 use super::JobFile;
 use crate::failure::Failure;
@@ -13,17 +13,18 @@ impl JobFile {
     /// Formats a failed request for this job, with source locations.
     pub fn submit_failure(&self, action: &str, error: &ApiError) -> Failure {
         let Failure { code, message } = Failure::request(action, error);
-        let locations = if let ApiError::Status { body, .. } = error { self.locations(body) } else { String::new() };
+        let locations =
+            if let ApiError::Status { body, .. } = error { self.error_locations(body) } else { String::new() };
         Failure { code, message: message + &locations }
     }
 
     /// Formats the source location of each task error on its own line. The result may be empty.
-    pub fn locations(&self, errors: &str) -> String {
+    pub fn error_locations(&self, errors: &str) -> String {
         let (Some(name), Some(submission)) = (&self.name, &self.submission) else { return String::new() };
         let groups = self.job.task_groups.as_deref().unwrap_or_default();
         let task_errors =
             parse_task_errors(errors, |name| groups.iter().any(|group| group.name.as_deref() == Some(name)));
-        let located = locate(Source { name, text: &submission.source }, &task_errors);
+        let located = locate_task_errors(Source { name, text: &submission.source }, &task_errors);
         located.0.iter().map(|error| format!("\n{error}")).collect()
     }
 }

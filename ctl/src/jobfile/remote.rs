@@ -40,9 +40,9 @@ pub async fn fetch(address: &str) -> Result<String, String> {
 async fn fetch_with_redirects(mut address: String) -> Result<String, String> {
     for _ in 0..=MAX_REDIRECTS {
         let (server, path) = split_url(&address)?;
-        let (origin, user) = Address::with_user(server).map_err(|error| error.to_string())?;
+        let (origin, url_credentials) = Address::with_user(server).map_err(|error| error.to_string())?;
         let mut client = Client::new(origin);
-        client.basic = user;
+        client.basic = url_credentials;
         let request = Request::get(&path).header("User-Agent", concat!("nomadctl/", env!("CARGO_PKG_VERSION")));
         let response = client.send_unchecked(request).await.map_err(|error| format_error_chain(&error))?;
         let status = response.status();

@@ -35,13 +35,13 @@ pub struct DeploymentOutcome {
 pub async fn follow_deployment(
     context: &Context,
     id: &str,
-    length: IdLength,
+    id_length: IdLength,
     indent: &str,
 ) -> Result<DeploymentOutcome, Failure> {
     let mut id = id.to_owned();
     let mut previous: Option<DeploymentOutcome> = None;
     loop {
-        let last = watch_one(context, &id, length, indent).await?;
+        let last = watch_one(context, &id, id_length, indent).await?;
         let outcome = match previous {
             None => DeploymentOutcome { status: last.status, rollback_status: None },
             Some(outcome) => DeploymentOutcome { rollback_status: Some(last.status), ..outcome },
@@ -74,7 +74,7 @@ async fn find_rollback(context: &Context, failed: &Deployment) -> Result<Option<
 }
 
 /// Monitors one deployment until it finishes, and returns its final state.
-async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) -> Result<Deployment, Failure> {
+async fn watch_one(context: &Context, id: &str, id_length: IdLength, indent: &str) -> Result<Deployment, Failure> {
     let mut live = LiveView { drawn_lines: 0, frame: 0 };
     let mut index = 0;
     let mut newest: Option<Deployment> = None;
@@ -83,7 +83,7 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
         let result = loop {
             tokio::select! {
                 response = &mut query => break response,
-                () = tokio::time::sleep(FRAME_INTERVAL), if live.drawn_lines > 0 => live.tick(id, length),
+                () = tokio::time::sleep(FRAME_INTERVAL), if live.drawn_lines > 0 => live.tick(id, id_length),
             }
         };
         let response = match result {
@@ -99,8 +99,8 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
         let (current, response_index) = require_deployment(id, response)?;
         let changed = newest.as_ref().is_none_or(|newest| newest.modify_index != current.modify_index);
         if changed {
-            let mut block = deployment::with_timestamp(&current, length, context, text::now());
-            if length == IdLength::Full {
+            let mut block = deployment::with_timestamp(&current, id_length, context, text::now());
+            if id_length == IdLength::Full {
                 let table = allocation_table(context, id).await?;
                 block.push_str(&format!("\n\n{}\n{table}", context.bold("Allocations")));
             }
@@ -108,8 +108,8 @@ async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) 
                 let promote = suggested_command("job promote", &current.namespace, &text::shell_quote(&current.job_id));
                 block.push_str(&format!("\n\nThe canaries are healthy. To continue, run: {promote}"));
             }
-            if context.is_terminal && fits_terminal(&block) {
-                live.redraw(id, length, &current, &block);
+            if context.stdout_is_terminal && fits_terminal(&block) {
+                live.redraw(id, id_length, &current, &block);
             } else {
                 live.drawn_lines = 0;
                 println!("{indent}\n{block}");
@@ -188,28 +188,28 @@ struct LiveView {
 
 impl LiveView {
     /// Advances the spinner. The cursor is below the block before and after.
-    fn tick(&mut self, id: &str, length: IdLength) {
+    fn tick(&mut self, id: &str, id_length: IdLength) {
         self.frame = (self.frame + 1) % SPINNER_FRAMES.len();
         let up = self.drawn_lines + 1;
-        let line = self.spinner_line(id, length);
+        let line = self.spinner_line(id, id_length);
         print!("\u{1b}[{up}A\u{1b}[0G\u{1b}[2K{line}\u{1b}[{up}B\u{1b}[0G");
         let _ = std::io::stdout().flush();
     }
 
-    fn spinner_line(&self, id: &str, length: IdLength) -> String {
+    fn spinner_line(&self, id: &str, id_length: IdLength) -> String {
         let frame = SPINNER_FRAMES.get(self.frame).copied().unwrap_or('*');
-        format!("  {frame} Deployment {:?} in progress...", length.format(id))
+        format!("  {frame} Deployment {:?} in progress...", id_length.format(id))
     }
 
     /// Redraws the spinner and the block.
-    fn redraw(&mut self, id: &str, length: IdLength, deployment: &Deployment, block: &str) {
+    fn redraw(&mut self, id: &str, id_length: IdLength, deployment: &Deployment, block: &str) {
         if self.drawn_lines > 0 {
             print!("\u{1b}[{}A\u{1b}[0G\u{1b}[J", self.drawn_lines + 1);
         }
-        let display_id = length.format(id);
+        let display_id = id_length.format(id);
         match deployment.status {
             DeploymentStatus::Successful => println!("  ✓ Deployment {display_id:?} successful"),
-            status if is_in_progress(status) => println!("{}", self.spinner_line(id, length)),
+            status if is_in_progress(status) => println!("{}", self.spinner_line(id, id_length)),
             status => println!("  ! Deployment {display_id:?} {status}"),
         }
         println!("    ");

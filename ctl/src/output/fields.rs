@@ -98,32 +98,32 @@ const WITH_OMITTED_FIELDS: &[FillOmittedFn] = &[
 pub fn add_optional(data: &mut Value, key: &str) -> bool {
     let mut omitted = Map::new();
     WITH_OMITTED_FIELDS.iter().for_each(|fill| fill(&mut omitted));
-    add_in_scope(data, key, if omitted.contains_key(key) { Scope::Subtree } else { Scope::Nowhere })
+    add_where_optional(data, key, if omitted.contains_key(key) { OptionalIn::Subtree } else { OptionalIn::Nowhere })
 }
 
 /// Where the key may be absent.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum OptionalIn {
     Nowhere,
     Object,
     Subtree,
 }
 
-fn add_in_scope(data: &mut Value, key: &str, scope: Scope) -> bool {
-    let inherited = if scope == Scope::Subtree { scope } else { Scope::Nowhere };
+fn add_where_optional(data: &mut Value, key: &str, optional_in: OptionalIn) -> bool {
+    let inherited = if optional_in == OptionalIn::Subtree { optional_in } else { OptionalIn::Nowhere };
     let mut added = false;
     match data {
-        Value::Array(items) => items.iter_mut().for_each(|item| added |= add_in_scope(item, key, inherited)),
+        Value::Array(items) => items.iter_mut().for_each(|item| added |= add_where_optional(item, key, inherited)),
         Value::Object(fields) => {
             for (name, field) in fields.iter_mut() {
-                let scope = match name.as_str() {
-                    name if inherited == Scope::Subtree || FREE_FORM.contains(&name) => Scope::Subtree,
-                    name if MAPS.contains(&name) => Scope::Object,
-                    _ => Scope::Nowhere,
+                let optional_in = match name.as_str() {
+                    name if inherited == OptionalIn::Subtree || FREE_FORM.contains(&name) => OptionalIn::Subtree,
+                    name if MAPS.contains(&name) => OptionalIn::Object,
+                    _ => OptionalIn::Nowhere,
                 };
-                added |= add_in_scope(field, key, scope);
+                added |= add_where_optional(field, key, optional_in);
             }
-            if scope != Scope::Nowhere && !fields.contains_key(key) {
+            if optional_in != OptionalIn::Nowhere && !fields.contains_key(key) {
                 fields.insert(key.to_owned(), Value::Null);
                 added = true;
             }

@@ -11,7 +11,7 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
     if allocations.is_empty() {
         return "No allocations placed".to_owned();
     }
-    let length = IdLength::from_verbose(verbose);
+    let id_length = IdLength::from_verbose(verbose);
     let header: &[&str] = if verbose {
         &["ID", "Eval ID", "Node ID", "Node Name", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]
     } else {
@@ -23,11 +23,11 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
             true => text::local_time(Time(nanoseconds)),
             false => text::relative_time(Time(nanoseconds), now),
         };
-        let mut row = vec![length.format(allocation.id)];
+        let mut row = vec![id_length.format(allocation.id)];
         if verbose {
-            row.push(length.format(allocation.eval_id));
+            row.push(id_length.format(allocation.eval_id));
         }
-        row.push(length.format(allocation.node_id));
+        row.push(id_length.format(allocation.node_id));
         if verbose {
             row.push(allocation.node_name.to_string());
         }

@@ -24,7 +24,7 @@ pub fn table(dependencies: &[DependencyStatus]) -> String {
 /// Returns one message for each dependency that is not met.
 pub fn unmet_messages(dependencies: &[DependencyStatus]) -> Vec<String> {
     let message = |dependency: &DependencyStatus| {
-        let subject = match &*dependency.group {
+        let dependent = match &*dependency.group {
             "" => "The job".to_owned(),
             group => format!("Task Group {group:?}"),
         };
@@ -34,7 +34,7 @@ pub fn unmet_messages(dependencies: &[DependencyStatus]) -> Vec<String> {
             DependencyState::Failed => "will not run: it needs",
         };
         let (condition, description) = (dependency.condition.as_str(), printable(&dependency.description));
-        Some(format!("{subject} {verb} {} to be {condition}: {description}", format_target(dependency)))
+        Some(format!("{dependent} {verb} {} to be {condition}: {description}", format_target(dependency)))
     };
     dependencies.iter().filter_map(message).collect()
 }

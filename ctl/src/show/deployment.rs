@@ -7,9 +7,9 @@ use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength};
 
 /// Formats a deployment, including its job's ID and version.
-pub fn details(deployment: &Deployment, length: IdLength, context: &Context) -> String {
+pub fn details(deployment: &Deployment, id_length: IdLength, context: &Context) -> String {
     let block = KeyValueBlock::new()
-        .with("ID", length.format(deployment.id))
+        .with("ID", id_length.format(deployment.id))
         .with("Job ID", &deployment.job_id)
         .with("Job Version", deployment.job_version)
         .with("Status", deployment.status)
@@ -18,9 +18,9 @@ pub fn details(deployment: &Deployment, length: IdLength, context: &Context) -> 
 }
 
 /// Formats a deployment for `job status`, without the job's fields.
-pub fn job_status_details(deployment: &Deployment, length: IdLength, context: &Context) -> String {
+pub fn job_status_details(deployment: &Deployment, id_length: IdLength, context: &Context) -> String {
     let block = KeyValueBlock::new()
-        .with("ID", length.format(deployment.id))
+        .with("ID", id_length.format(deployment.id))
         .with("Status", deployment.status)
         .with("Description", &deployment.status_description);
     format!("{}{}", block.render(), groups_section(deployment, context))
@@ -58,14 +58,14 @@ fn groups_section(deployment: &Deployment, context: &Context) -> String {
 }
 
 /// The table of deployments, in the order given.
-pub fn table(deployments: &[Deployment], length: IdLength) -> String {
+pub fn table(deployments: &[Deployment], id_length: IdLength) -> String {
     if deployments.is_empty() {
         return "No deployments found".to_owned();
     }
     let mut table = Table::new(&["ID", "Job ID", "Job Version", "Status", "Description"]);
     for deployment in deployments {
         table.add_row([
-            length.format(deployment.id),
+            id_length.format(deployment.id),
             deployment.job_id.to_string(),
             deployment.job_version.to_string(),
             deployment.status.to_string(),
@@ -76,8 +76,8 @@ pub fn table(deployments: &[Deployment], length: IdLength) -> String {
 }
 
 /// Formats a deployment below a timestamp, for commands that follow its progress.
-pub fn with_timestamp(deployment: &Deployment, length: IdLength, context: &Context, now: Time) -> String {
-    format!("{}\n{}", text::local_time(now), details(deployment, length, context))
+pub fn with_timestamp(deployment: &Deployment, id_length: IdLength, context: &Context, now: Time) -> String {
+    format!("{}\n{}", text::local_time(now), details(deployment, id_length, context))
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use crate::table::Table;
 use crate::text::IdLength;
 
 /// Formats evaluations as a table, in the given order.
-pub fn job_table(evaluations: &[Evaluation], length: IdLength) -> String {
+pub fn job_table(evaluations: &[Evaluation], id_length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Priority", "Triggered By", "Status", "Placement Failures"]);
     for evaluation in evaluations {
         table.add_row([
-            length.format(evaluation.id),
+            id_length.format(evaluation.id),
             evaluation.priority.to_string(),
             evaluation.triggered_by.to_string(),
             evaluation.status.to_string(),

@@ -3,7 +3,7 @@
 use nomadd_model::AllocationMetric;
 
 /// One line per reason, each with the indent given.
-pub fn reasons(metric: &AllocationMetric, indent: &str) -> Vec<String> {
+pub fn failure_reasons(metric: &AllocationMetric, indent: &str) -> Vec<String> {
     let mut lines = Vec::new();
     let mut report = |line: String| lines.push(format!("{indent}* {line}"));
     if metric.nodes_evaluated == 0 {

@@ -218,8 +218,9 @@ impl Acl {
         };
         let may_override = |other: &str| match other.split_once('*') {
             None => other.starts_with(prefix),
-            Some((head, _)) => {
-                literal_count(other) >= literal_count(pattern) && (head.starts_with(prefix) || prefix.starts_with(head))
+            Some((literal_prefix, _)) => {
+                literal_count(other) >= literal_count(pattern)
+                    && (literal_prefix.starts_with(prefix) || prefix.starts_with(literal_prefix))
             }
         };
         covering_rule.has(Level::Write)

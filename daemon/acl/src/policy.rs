@@ -164,14 +164,14 @@ fn parse_namespace_rules(entry: &Entry) -> Result<Vec<NamespaceRule>, PolicyErro
     Ok(rules)
 }
 
-fn validate_name<'a>(name: &str, label: &'a str, position: &Position) -> Result<&'a str, PolicyError> {
+fn validate_name<'a>(block_name: &str, label: &'a str, position: &Position) -> Result<&'a str, PolicyError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'*');
     if (1..=128).contains(&label.len()) && label.bytes().all(is_allowed) {
         return Ok(label);
     }
     Err(error_at(
         position,
-        format!("invalid {name} name {label:?}: use 1 to 128 letters, digits, dashes, underscores, dots and *"),
+        format!("invalid {block_name} name {label:?}: use 1 to 128 letters, digits, dashes, underscores, dots and *"),
     ))
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::AdmissionContext;
 use crate::problems::Problems;
-use crate::template::escapes_depth;
+use crate::template::climbs_more_than;
 
 /// The servers' configuration of an enabled Vault cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,7 +33,7 @@ pub(crate) fn check(task: &Task, context: &AdmissionContext<'_>) -> Problems {
             format_args!("Vault validation failed"),
             check_change_mode(&vault.change_mode, &vault.change_signal),
         );
-        if context.scope.vault(cluster_name(vault)).is_none() {
+        if context.cluster_lookup.vault(cluster_name(vault)).is_none() {
             problems.push(format!(
                 "Vault {:?} not enabled but used in the job: add a vault block with enabled = true to the agents' configuration",
                 cluster_name(vault)
@@ -75,7 +75,7 @@ fn check_identity(identity: &WorkloadIdentity) -> Problems {
         "ttl for default identity not yet supported; give the identity a name",
     );
     problems.push_if(!filepath.is_empty() && !file, "file parameter must be true in order to specify filepath");
-    problems.push_if(escapes_depth(filepath, 0), "filepath escapes the task directory");
+    problems.push_if(climbs_more_than(filepath, 0), "filepath escapes the task directory");
     problems.push_if(!service_name.is_empty(), "service_name is for the identity of a service, not of a task");
     problems
 }
@@ -96,7 +96,7 @@ fn check_secret(Secret { name, provider, path, config, env }: &Secret, task: &Ta
     let mut problems = Problems::default();
     problems.push_if(!is_valid_name(name, b"_"), "invalid name: use 1 to 128 letters, digits and underscores");
     problems.push_if(path.is_empty(), "secret path cannot be empty");
-    let setting = match provider.as_str() {
+    let allowed_config_key = match provider.as_str() {
         "nomad" => "namespace",
         "vault" => "engine",
         _ => {
@@ -107,12 +107,13 @@ fn check_secret(Secret { name, provider, path, config, env }: &Secret, task: &Ta
     problems.push_if(provider == "vault" && task.vault.is_none(), "provider vault needs a vault block in the task");
     problems.push_if(env.iter().flatten().next().is_some(), "env is only for secret plugins, which are not supported");
     for (key, value) in config.iter().flatten() {
-        match (key == setting, value) {
+        match (key == allowed_config_key, value) {
             (true, Value::String(engine)) if key == "engine" && !matches!(engine.as_str(), "kv" | "kv_v2") => {
                 problems.push(format!("invalid engine {engine:?}; use kv or kv_v2"));
             }
             (true, Value::String(_)) => {}
-            _ => problems.push(format!("invalid config {key:?}; provider {provider} takes the string {setting}")),
+            _ => problems
+                .push(format!("invalid config {key:?}; provider {provider} takes the string {allowed_config_key}")),
         }
     }
     problems
@@ -141,7 +142,7 @@ pub(crate) fn add_vault_identities(job: &mut Job, context: &AdmissionContext<'_>
         let Some(cluster) = task.vault.as_ref().map(cluster_name) else { continue };
         let name = format!("vault_{cluster}");
         if task.identities.iter().all(|identity| identity.name != name) {
-            let configured = context.scope.vault(cluster).and_then(|vault| vault.default_identity);
+            let configured = context.cluster_lookup.vault(cluster).and_then(|vault| vault.default_identity);
             let identity = configured.unwrap_or_else(|| WorkloadIdentity {
                 audience: Some(vec!["vault.io".into()]),
                 ttl: Duration::from_secs(3600),

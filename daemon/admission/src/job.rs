@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{Job, JobType, SharedStr};
 
 use crate::problems::Problems;
-use crate::{AdmissionContext, batch, constraint, dependency, group, scope};
+use crate::{AdmissionContext, batch, constraint, dependency, group, namespace};
 
 pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
@@ -27,7 +27,7 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
         Some(kind) => problems.push(format!("Invalid job type: {kind:?}")),
         None => {}
     }
-    if let Some(existing) = context.existing.filter(|found| found.kind != job.kind && unknown_type.is_none()) {
+    if let Some(existing) = context.existing_job.filter(|found| found.kind != job.kind && unknown_type.is_none()) {
         problems.push(format!(
             "cannot update job from type {:?} to {:?}: give this one another ID, or remove the old one first (nomadctl job stop -purge)",
             existing.kind.as_str(),
@@ -43,7 +43,7 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
     problems.extend(constraint::check_constraints(&job.constraints));
     problems.extend(constraint::check_affinities(&job.affinities, job.kind));
     problems.extend(constraint::check_spreads(&job.spreads, job.kind));
-    problems.extend(batch::check(job, context.existing));
+    problems.extend(batch::check(job, context.existing_job));
     problems.extend(dependency::check(job));
     problems.extend(check_group_fields(job));
     for group in &job.task_groups {
@@ -53,7 +53,7 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
         );
     }
     problems.extend(check_submission(job, context));
-    problems.extend(scope::check(job, context));
+    problems.extend(namespace::check(job, context));
     problems
 }
 

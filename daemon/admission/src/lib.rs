@@ -11,11 +11,11 @@ mod group;
 mod identity;
 mod implied;
 mod job;
+mod namespace;
 mod network;
 mod operand;
 mod policy;
 mod problems;
-mod scope;
 mod service;
 mod task;
 mod task_inputs;
@@ -50,11 +50,11 @@ pub struct AdmissionContext<'a> {
     /// The cluster's scheduler configuration.
     pub scheduler: &'a SchedulerConfiguration,
     /// Looks up namespaces, node pools, Vault clusters and nodes.
-    pub scope: &'a dyn ScopeLookup,
+    pub cluster_lookup: &'a dyn ClusterLookup,
     /// Validates driver configurations.
     pub drivers: &'a dyn DriverValidator,
     /// The currently registered job with this namespace and ID.
-    pub existing: Option<&'a Job>,
+    pub existing_job: Option<&'a Job>,
     /// The submission time.
     pub now: Time,
 }
@@ -78,7 +78,7 @@ impl Default for Limits {
 }
 
 /// Looks up the cluster objects that a job refers to.
-pub trait ScopeLookup {
+pub trait ClusterLookup {
     /// The namespace of that name.
     fn namespace(&self, name: &str) -> Option<&Namespace>;
     /// The node pool of that name.
@@ -171,7 +171,7 @@ pub fn admit(submitted: spec::Job, context: &AdmissionContext<'_>) -> Result<Adm
 fn canonicalize_job(submitted: spec::Job, context: &AdmissionContext<'_>) -> (Job, Option<String>) {
     let namespace = submitted.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or(context.namespace);
     let node_pool = context
-        .scope
+        .cluster_lookup
         .namespace(namespace)
         .and_then(|namespace| namespace.node_pool_configuration.as_ref())
         .map(|pools| pools.default.as_str())
@@ -200,13 +200,13 @@ fn reset_server_fields(job: &mut Job, context: &AdmissionContext<'_>) {
     job.status_description.clear();
     job.stable = false;
     // A child job's workload identity names its parent job, so the submitter must not choose the parent.
-    job.parent_id = context.existing.map(|existing| existing.parent_id.clone()).unwrap_or_default();
+    job.parent_id = context.existing_job.map(|existing| existing.parent_id.clone()).unwrap_or_default();
     job.version = 0;
     job.version_tag = None;
     job.create_index = 0;
     job.modify_index = 0;
     job.job_modify_index = 0;
-    let old_groups = context.existing.into_iter().flat_map(|existing| &existing.task_groups);
+    let old_groups = context.existing_job.into_iter().flat_map(|existing| &existing.task_groups);
     let old_groups: BTreeMap<_, _> = old_groups.map(|group| (&group.name, group)).collect();
     for group in &mut job.task_groups {
         let old = old_groups.get(&group.name);

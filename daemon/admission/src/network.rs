@@ -67,7 +67,7 @@ fn is_host_name(name: &str) -> bool {
 #[derive(Default)]
 struct PortChecker<'a> {
     labels: BTreeSet<&'a str>,
-    numbers: BTreeMap<(&'a str, i64), String>,
+    static_port_owners: BTreeMap<(&'a str, i64), String>,
     problems: Problems,
 }
 
@@ -86,11 +86,11 @@ impl<'a> PortChecker<'a> {
         } else if *value < 0 {
             self.problems.push(format!("Port {label} ({value}) cannot be negative"));
         } else if *value != 0 {
-            match self.numbers.get(&(host_network.as_str(), *value)) {
+            match self.static_port_owners.get(&(host_network.as_str(), *value)) {
                 Some(_) if *ignore_collision => {}
                 Some(other) => self.problems.push(format!("Static port {value} already reserved by {other}")),
                 None => {
-                    self.numbers.insert((host_network, *value), format!("{owner}:{label}"));
+                    self.static_port_owners.insert((host_network, *value), format!("{owner}:{label}"));
                 }
             }
         }

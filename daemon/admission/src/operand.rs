@@ -29,11 +29,11 @@ pub(crate) fn check_semver(text: &str) -> Result<(), String> {
     check_requirements(text, true)
 }
 
-fn check_requirements(text: &str, strict: bool) -> Result<(), String> {
+fn check_requirements(text: &str, strict_semver: bool) -> Result<(), String> {
     if is_reference(text) {
         return Ok(());
     }
-    Requirements::parse(text, strict).map(drop).map_err(|error| error.to_string())
+    Requirements::parse(text, strict_semver).map(drop).map_err(|error| error.to_string())
 }
 
 fn is_reference(text: &str) -> bool {

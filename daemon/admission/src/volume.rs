@@ -48,8 +48,10 @@ pub(crate) fn check_group_volumes(group: &TaskGroup, kind: JobType) -> Problems 
             volume_problems
                 .push(format!("source {source:?} has a variable; only {ALLOC_INDEX_PLACEHOLDER} is resolved there"));
         }
-        volume_problems
-            .push_if(*per_alloc && volume.is_indexed(), "use either per_alloc or ${NOMAD_ALLOC_INDEX} in the source");
+        volume_problems.push_if(
+            *per_alloc && volume.source_has_alloc_index(),
+            "use either per_alloc or ${NOMAD_ALLOC_INDEX} in the source",
+        );
         volume_problems.push_if(volume.sticky && *per_alloc, "volume cannot be per_alloc and sticky at the same time");
         let per_alloc = &volume.is_per_allocation();
         volume_problems

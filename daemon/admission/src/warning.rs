@@ -12,7 +12,7 @@ use crate::AdmissionContext;
 
 pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
-    let nodes = context.scope.nodes();
+    let nodes = context.cluster_lookup.nodes();
     for group in &job.task_groups {
         let group_messages = group_warnings(job, group);
         if !group_messages.is_empty() {
@@ -50,7 +50,7 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
 
 /// Whether tasks may use more memory than they reserve, in the job's node pool.
 fn is_oversubscription_enabled(job: &Job, context: &AdmissionContext<'_>) -> bool {
-    let pool = context.scope.node_pool(&job.node_pool);
+    let pool = context.cluster_lookup.node_pool(&job.node_pool);
     let pool_scheduler = pool.and_then(|pool| pool.scheduler_configuration.as_ref());
     let pool_setting = pool_scheduler.and_then(|configuration| configuration.memory_oversubscription_enabled);
     pool_setting.unwrap_or(context.scheduler.memory_oversubscription_enabled)

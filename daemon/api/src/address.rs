@@ -41,8 +41,8 @@ impl Address {
     pub fn with_user(text: &str) -> Result<(Self, Option<BasicAuth>), AddressError> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         match rest.rsplit_once('@') {
-            Some((user, authority)) if scheme != "unix" => {
-                Ok((format!("{scheme}://{authority}").parse()?, Some(BasicAuth::from_url_credentials(user))))
+            Some((credentials, authority)) if scheme != "unix" => {
+                Ok((format!("{scheme}://{authority}").parse()?, Some(BasicAuth::from_url_credentials(credentials))))
             }
             _ => Ok((text.parse()?, None)),
         }

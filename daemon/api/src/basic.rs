@@ -35,7 +35,7 @@ impl BasicAuth {
         Self(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}"))))
     }
     /// The header's value.
-    pub(crate) fn value(&self) -> &str {
+    pub(crate) fn header_value(&self) -> &str {
         &self.0
     }
 }
@@ -47,7 +47,10 @@ mod tests {
     #[test]
     fn encodes_the_header_and_redacts_it_in_debug_output() {
         // The example of RFC 7617.
-        assert_eq!(BasicAuth::from_credentials("Aladdin:open sesame").value(), "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
+        assert_eq!(
+            BasicAuth::from_credentials("Aladdin:open sesame").header_value(),
+            "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="
+        );
         assert_eq!(
             BasicAuth::from_url_credentials("Aladdin:open%20sesame"),
             BasicAuth::from_credentials("Aladdin:open sesame")

@@ -273,7 +273,7 @@ impl Client {
             builder = builder.header(TOKEN_HEADER, &self.token);
         }
         if let Some(basic) = self.basic.as_ref().filter(|_| !request.has_header(AUTHORIZATION.as_str())) {
-            builder = builder.header(AUTHORIZATION, basic.value());
+            builder = builder.header(AUTHORIZATION, basic.header_value());
         }
         if !request.body.is_empty() {
             builder = builder.header(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -72,18 +72,18 @@ impl Client {
 
     /// Removes a volume's registration and keeps its data. `force` also drops the claims of terminal allocations.
     pub async fn deregister_csi_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
-        self.execute(Request::delete(volume_path(id, "")).query("force", true_or_empty(force))).await
+        self.send_ignoring_body(Request::delete(volume_path(id, "")).query("force", true_or_empty(force))).await
     }
 
     /// Deletes a volume with its data.
     pub async fn delete_csi_volume(&self, id: &str, secrets: &SecretMap) -> Result<(), ApiError> {
-        self.execute(with_secrets(Request::delete(volume_path(id, "/delete")), secrets)).await
+        self.send_ignoring_body(with_secrets(Request::delete(volume_path(id, "/delete")), secrets)).await
     }
 
     /// Releases the claims that a node's terminal allocations have on a volume. `force` does not wait for the node to
     /// confirm that it has unmounted the volume.
     pub async fn detach_csi_volume(&self, id: &str, node_id: &str, force: bool) -> Result<(), ApiError> {
-        self.execute(
+        self.send_ignoring_body(
             Request::delete(volume_path(id, "/detach")).query("node", node_id).query("force", true_or_empty(force)),
         )
         .await
@@ -112,6 +112,6 @@ impl Client {
     /// Deletes a snapshot.
     pub async fn delete_csi_snapshot(&self, plugin_id: &str, id: &str, secrets: &SecretMap) -> Result<(), ApiError> {
         let request = Request::delete(SNAPSHOTS_PATH).query("plugin_id", plugin_id).query("snapshot_id", id);
-        self.execute(with_secrets(request, secrets)).await
+        self.send_ignoring_body(with_secrets(request, secrets)).await
     }
 }

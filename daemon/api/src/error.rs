@@ -74,12 +74,14 @@ pub(crate) fn io_reason(error: &std::io::Error) -> String {
 /// Formats a connection error as Go does: `dial tcp 127.0.0.1:4646: connect: connection refused`.
 fn dial_error(address: &Address, error: &std::io::Error) -> String {
     let reason = io_reason(error);
-    let call = if error.raw_os_error().is_some() { "connect: " } else { "" };
+    let syscall_prefix = if error.raw_os_error().is_some() { "connect: " } else { "" };
     match address {
-        Address::Unix(path) => format!("dial unix {}: {call}{reason}", path.display()),
+        Address::Unix(path) => format!("dial unix {}: {syscall_prefix}{reason}", path.display()),
         Address::Tcp { host, port } | Address::Tls { host, port } if host.contains(':') => {
-            format!("dial tcp [{host}]:{port}: {call}{reason}")
+            format!("dial tcp [{host}]:{port}: {syscall_prefix}{reason}")
         }
-        Address::Tcp { host, port } | Address::Tls { host, port } => format!("dial tcp {host}:{port}: {call}{reason}"),
+        Address::Tcp { host, port } | Address::Tls { host, port } => {
+            format!("dial tcp {host}:{port}: {syscall_prefix}{reason}")
+        }
     }
 }

@@ -70,7 +70,7 @@ impl Client {
             let token = HeaderValue::from_str(&self.token).map_err(|error| ApiError::Broken(Box::new(error)))?;
             handshake.headers_mut().insert(TOKEN_HEADER, token);
         }
-        if let Some(Ok(authorization)) = self.basic.as_ref().map(|basic| basic.value().parse()) {
+        if let Some(Ok(authorization)) = self.basic.as_ref().map(|basic| basic.header_value().parse()) {
             handshake.headers_mut().insert(AUTHORIZATION, authorization);
         }
         let stream = self.connect(&request).await?;

@@ -36,7 +36,7 @@ impl Client {
     /// Deletes a host volume. `force` removes it from the cluster state even if its node is gone.
     pub async fn delete_host_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
         let request = Request::delete(format!("/v1/volume/host/{}/delete", encode_path_segment(id)));
-        self.execute(request.query("force", true_or_empty(force))).await
+        self.send_ignoring_body(request.query("force", true_or_empty(force))).await
     }
 
     /// Lists the claims on sticky host volumes.
@@ -46,6 +46,6 @@ impl Client {
 
     /// Deletes a claim on a sticky host volume, so that the group may be placed on another volume.
     pub async fn delete_host_volume_claim(&self, id: &str) -> Result<(), ApiError> {
-        self.execute(Request::delete(format!("/v1/volumes/claim/{}", encode_path_segment(id)))).await
+        self.send_ignoring_body(Request::delete(format!("/v1/volumes/claim/{}", encode_path_segment(id)))).await
     }
 }

@@ -12,6 +12,6 @@ impl Client {
 
     /// Gives the servers root keys, so that they can decrypt a snapshot of another cluster.
     pub async fn import_root_keys(&self, keys: &[ExportedRootKey]) -> Result<(), ApiError> {
-        self.execute(Request::put("/v1/operator/keyring/import").json(keys)?).await
+        self.send_ignoring_body(Request::put("/v1/operator/keyring/import").json(keys)?).await
     }
 }

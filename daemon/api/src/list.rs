@@ -44,7 +44,7 @@ impl Client {
     }
 
     /// Sends a request and discards the response body.
-    pub(crate) async fn execute(&self, request: Request) -> Result<(), ApiError> {
+    pub(crate) async fn send_ignoring_body(&self, request: Request) -> Result<(), ApiError> {
         self.fetch_value::<IgnoredAny>(request).await.map(drop)
     }
 }

@@ -34,7 +34,11 @@ impl Client {
 
     /// Removes one instance from the registry.
     pub async fn delete_service(&self, name: &str, id: &str) -> Result<(), ApiError> {
-        self.execute(Request::delete(format!("/v1/service/{}/{}", encode_path_segment(name), encode_path_segment(id))))
-            .await
+        self.send_ignoring_body(Request::delete(format!(
+            "/v1/service/{}/{}",
+            encode_path_segment(name),
+            encode_path_segment(id)
+        )))
+        .await
     }
 }

@@ -1,4 +1,4 @@
-//! Variables and their locks. `Client::execute` sends a request and discards the response body.
+//! Variables and their locks. `Client::send_ignoring_body` sends a request and discards the response body.
 
 use nomadd_model::{Variable, VariableLock, VariableMetadata};
 
@@ -63,7 +63,7 @@ impl Client {
 
     /// Deletes a variable; a missing one is no error.
     pub async fn delete_variable(&self, path: &str, check_index: Option<u64>) -> Result<WriteOutcome<()>, ApiError> {
-        to_outcome(self.execute(with_cas(Request::delete(route(path)), check_index)).await)
+        to_outcome(self.send_ignoring_body(with_cas(Request::delete(route(path)), check_index)).await)
     }
 
     /// Acquires a variable's lock. The response has the lock's ID.
@@ -75,11 +75,11 @@ impl Client {
 
     /// Extends a lock by its TTL; a conflict means that it was lost.
     pub async fn renew_lock(&self, path: &str, lock_id: &str) -> Result<WriteOutcome<()>, ApiError> {
-        to_outcome(self.execute(lock_request("lock-renew", path, lock_id)?).await)
+        to_outcome(self.send_ignoring_body(lock_request("lock-renew", path, lock_id)?).await)
     }
 
     /// Frees a lock and keeps the variable.
     pub async fn release_lock(&self, path: &str, lock_id: &str) -> Result<WriteOutcome<()>, ApiError> {
-        to_outcome(self.execute(lock_request("lock-release", path, lock_id)?).await)
+        to_outcome(self.send_ignoring_body(lock_request("lock-release", path, lock_id)?).await)
     }
 }

@@ -15,7 +15,7 @@ pub(crate) const DENIAL_PREFIX: &str = "permission to read";
 /// The cache as one task may read it. The grant is subscribed to with the first key that needs it.
 pub(crate) struct TaskAccess {
     cache: Cache,
-    workload: DataKey,
+    grant_key: DataKey,
     grant: Option<Watch>,
 }
 
@@ -32,13 +32,13 @@ pub(crate) enum ReadOutcome {
 
 impl TaskAccess {
     pub fn new(cache: &Cache, allocation: AllocationId, task: &SharedStr) -> Self {
-        Self { cache: cache.clone(), workload: DataKey::Workload { allocation, task: task.clone() }, grant: None }
+        Self { cache: cache.clone(), grant_key: DataKey::Workload { allocation, task: task.clone() }, grant: None }
     }
 
     /// Subscribes to a key. Its values must pass [`authorize`].
     pub fn watch(&mut self, key: DataKey) -> Watch {
-        if is_protected(&key) && self.grant.is_none() {
-            self.grant = Some(self.cache.watch(self.workload.clone()));
+        if requires_grant(&key) && self.grant.is_none() {
+            self.grant = Some(self.cache.watch(self.grant_key.clone()));
         }
         self.cache.watch(key)
     }
@@ -66,7 +66,7 @@ impl TaskAccess {
     }
 }
 
-fn is_protected(key: &DataKey) -> bool {
+fn requires_grant(key: &DataKey) -> bool {
     use DataKey::{ConsulCatalog, ConsulService, ConsulServices, Node, Nodes, NomadService, NomadServices};
     let is_service = matches!(
         key,
@@ -80,7 +80,7 @@ pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<Data
     let value_or_pending = |value: Option<Arc<DataValue>>| value.map_or(ReadOutcome::Pending, ReadOutcome::Value);
     let denied =
         |resource: String| ReadOutcome::Denied(format!("{DENIAL_PREFIX} {resource} (attach an ACL policy to the job)"));
-    if !is_protected(key) {
+    if !requires_grant(key) {
         return value_or_pending(value);
     }
     let Some(acl) = acl else { return ReadOutcome::Pending };

@@ -36,11 +36,11 @@ pub struct ClientInner {
     pub context: Arc<Context>,
     /// Counts the node's registrations. It is 0 before the first, and while another agent is registered under this
     /// node's ID.
-    pub registrations: watch::Sender<u64>,
+    pub registration_count: watch::Sender<u64>,
     /// When a server last responded, in Unix nanoseconds.
     pub last_contact: AtomicI64,
     /// The same on a monotonic clock that spans agent restarts.
-    pub contact: ServerContact,
+    pub server_contact: ServerContact,
     /// How long servers wait for the next heartbeat, in nanoseconds; 0 before the node is registered.
     pub heartbeat_ttl: AtomicI64,
     /// Triggers an immediate heartbeat.
@@ -53,7 +53,7 @@ pub struct ClientInner {
     pub(crate) volume_reloads: watch::Sender<u64>,
     allocations: Mutex<BTreeMap<AllocationId, Arc<SharedAllocState>>>,
     /// Allocations that the servers have deleted and whose tasks are still stopping. Successors wait for them.
-    deleted: Mutex<Vec<Arc<SharedAllocState>>>,
+    deleted_allocations: Mutex<Vec<Arc<SharedAllocState>>>,
     /// Maps each allocation that was lost before it started to the predecessor that still has the files.
     never_started: Mutex<BTreeMap<AllocationId, AllocationId>>,
     _lock: StateLock,
@@ -94,15 +94,15 @@ impl Client {
     }
     /// The node's metadata, and where it comes from.
     pub fn metadata(&self) -> Metadata {
-        self.0.context.metadata.read(&self.0.context.config)
+        self.0.context.node_meta.read(&self.0.context.config)
     }
     /// Changes the node's metadata. Returns when it is persisted and, unless the servers are unreachable, registered.
     pub async fn change_metadata(&self, changes: MetadataChanges) -> Result<Metadata, MetadataError> {
-        let mut registrations = self.0.registrations.subscribe();
+        let mut registrations = self.0.registration_count.subscribe();
         let previous_count = *registrations.borrow_and_update();
         let context = Arc::clone(&self.0.context);
-        let change = move || context.metadata.change(&context.config, &context.store, &context.node, changes);
-        let changed = self.0.context.pool.run(change).await;
+        let change = move || context.node_meta.change(&context.config, &context.store, &context.node, changes);
+        let changed = self.0.context.file_io_pool.run(change).await;
         let changed = changed.unwrap_or(Err(MetadataError::ShuttingDown))?;
         // An unreachable server gets it with the next registration.
         drop(tokio::time::timeout(REGISTRATION_TIMEOUT, registrations.wait_for(|count| *count > previous_count)).await);
@@ -110,7 +110,7 @@ impl Client {
     }
     /// Resolves when the node is registered.
     pub async fn wait_until_registered(&self) {
-        let mut registrations = self.0.registrations.subscribe();
+        let mut registrations = self.0.registration_count.subscribe();
         // The sender lives as long as the client.
         drop(registrations.wait_for(|count| *count > 0).await);
     }
@@ -174,9 +174,9 @@ impl Client {
         let shared = self.0.shared_alloc(id)?;
         let view = shared.lock();
         let tasks = view.job_and_group().map(|(_, tasks)| tasks.tasks.as_slice()).unwrap_or_default();
-        let addressed = tasks.iter().filter(|candidate| task.is_none_or(|task| task == &*candidate.name));
+        let targeted = tasks.iter().filter(|candidate| task.is_none_or(|task| task == &*candidate.name));
         let message = RequestError::NotRunning.to_string();
-        let errors: Vec<_> = addressed.map(|candidate| (candidate.name.to_string(), message.clone())).collect();
+        let errors: Vec<_> = targeted.map(|candidate| (candidate.name.to_string(), message.clone())).collect();
         Ok(match (errors.is_empty(), task) {
             (false, _) => RequestError::SignalFailed(errors),
             (true, Some(task)) => RequestError::UnknownTask(task.to_owned()),
@@ -203,13 +203,13 @@ impl Client {
     async fn destroy_all(&self, allocations: Vec<Arc<SharedAllocState>>) {
         for shared in &allocations {
             // A terminal allocation has no runner.
-            drop(shared.runner.send(RunnerMessage::AgentShutdown).await);
+            drop(shared.runner_inbox.send(RunnerMessage::AgentShutdown).await);
         }
         let mut removals = Vec::new();
         for shared in allocations {
             let context = Arc::clone(&self.0.context);
             let removal = async move {
-                shared.runner.closed().await;
+                shared.runner_inbox.closed().await;
                 runner::remove_allocation(&context, &shared).await;
             };
             removals.push(self.0.context.runtime.tasks.spawn(TaskKind::Background, removal));
@@ -225,7 +225,7 @@ impl Client {
         message: impl FnOnce(oneshot::Sender<Result<(), RequestError>>) -> RunnerMessage,
         terminal_error: RequestError,
     ) -> Result<(), RequestError> {
-        let runner = self.0.shared_alloc(id)?.runner.clone();
+        let runner = self.0.shared_alloc(id)?.runner_inbox.clone();
         let (reply, response) = oneshot::channel();
         if runner.send(message(reply)).await.is_err() {
             return Err(terminal_error);
@@ -235,20 +235,20 @@ impl Client {
 }
 
 impl ClientInner {
-    pub(crate) fn new(context: Arc<Context>, contact: ServerContact, lock: StateLock) -> Self {
+    pub(crate) fn new(context: Arc<Context>, server_contact: ServerContact, lock: StateLock) -> Self {
         let now = context.runtime.clock.now();
         Self {
             context,
-            registrations: watch::Sender::new(0),
+            registration_count: watch::Sender::new(0),
             last_contact: AtomicI64::new(now.0),
-            contact,
+            server_contact,
             heartbeat_ttl: AtomicI64::new(0),
             heartbeat_now: tokio::sync::Notify::new(),
             host_usage: HostUsage::new(),
             host_shutdown: AtomicBool::new(false),
             volume_reloads: watch::Sender::new(0),
             allocations: Mutex::default(),
-            deleted: Mutex::default(),
+            deleted_allocations: Mutex::default(),
             never_started: Mutex::default(),
             _lock: lock,
         }
@@ -259,7 +259,7 @@ impl ClientInner {
     }
 
     fn lock_deleted(&self) -> MutexGuard<'_, Vec<Arc<SharedAllocState>>> {
-        self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deleted_allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_never_started(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
@@ -269,7 +269,7 @@ impl ClientInner {
     /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
     pub(crate) fn shutdown_phases(&self) -> [Vec<Arc<SharedAllocState>>; 2] {
         let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
-        let (plugins, others) = allocations.into_iter().partition(|shared| shared.lock().is_active_plugin());
+        let (plugins, others) = allocations.into_iter().partition(|shared| shared.lock().is_active_csi_plugin());
         [others, plugins]
     }
 
@@ -282,7 +282,7 @@ impl ClientInner {
     pub fn allocations_with_disconnect_limit(&self) -> Vec<(Arc<SharedAllocState>, Duration)> {
         let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let mut limited = Vec::new();
-        for shared in allocations.into_iter().filter(|shared| !shared.runner.is_closed()) {
+        for shared in allocations.into_iter().filter(|shared| !shared.runner_inbox.is_closed()) {
             let limit = shared.lock().job_and_group().and_then(|(_, group)| group.disconnect_rules().stop_after);
             if let Some(limit) = limit {
                 limited.push((shared, limit.to_std()));
@@ -295,11 +295,11 @@ impl ClientInner {
     pub fn check_contact(&self) {
         let mut is_near_limit = false;
         for (shared, limit) in self.allocations_with_disconnect_limit() {
-            if self.contact.is_lost_for(limit) {
+            if self.server_contact.is_lost_for(limit) {
                 // If the inbox is full, the next check repeats the message.
-                drop(shared.runner.try_send(RunnerMessage::DisconnectTimeout));
+                drop(shared.runner_inbox.try_send(RunnerMessage::DisconnectTimeout));
             }
-            is_near_limit |= self.contact.time_since_contact() * 3 >= limit;
+            is_near_limit |= self.server_contact.time_since_contact() * 3 >= limit;
         }
         if is_near_limit {
             // In a large cluster the next regular heartbeat may come after the limit.

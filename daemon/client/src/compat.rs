@@ -38,7 +38,7 @@ fn unpack(mut packed: &[u8], directory: &std::path::Path) {
 fn the_state_of_every_release_is_read_correctly() {
     let mut golden = GoldenFiles::new(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     let assigned: AssignedAllocation = serde_json::from_str(include_str!("../tests/golden/assigned.json")).unwrap();
-    let progress: StoredRunnerState = serde_json::from_str(include_str!("../tests/golden/progress.json")).unwrap();
+    let runner_state: StoredRunnerState = serde_json::from_str(include_str!("../tests/golden/progress.json")).unwrap();
     let changes = MetadataChanges::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
     let id = assigned.allocation.id;
     let subdirectory = format!("allocations/{id}");
@@ -48,23 +48,23 @@ fn the_state_of_every_release_is_read_correctly() {
         let (identity, _lock) = identity::open(directory).unwrap();
         let store = Store::open(directory).unwrap();
         let mut restored = store.restore().unwrap();
-        let Some(Restored::Intact(assigned, progress)) = restored.pop() else {
+        let Some(Restored::Intact(assigned, runner_state)) = restored.pop() else {
             panic!("the state is corrupt: {restored:?}")
         };
-        (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assigned, progress)
+        (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assigned, runner_state)
     };
     let secret = [9_u8; 16];
-    let sample = (format!("00000002-0000-4000-8000-000000000002 {secret:?}"), changes, assigned, progress);
+    let sample = (format!("00000002-0000-4000-8000-000000000002 {secret:?}"), changes, assigned, runner_state);
     golden.check(
         "state",
         &[sample],
-        |(_, changes, assigned, progress)| {
+        |(_, changes, assigned, runner_state)| {
             let dir = TempDir::new("compat");
             let store = Store::open(dir.path()).unwrap();
             std::fs::write(dir.path().join("node"), node).unwrap();
             store.put_metadata(changes).unwrap();
             store.put_assigned(assigned).unwrap();
-            store.put_progress(id, progress).unwrap();
+            store.put_runner_state(id, runner_state).unwrap();
             pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())))
         },
         |bytes| {
@@ -74,7 +74,7 @@ fn the_state_of_every_release_is_read_correctly() {
             // A silently ignored field would be missing when the state is written again.
             let store = Store::open(dir.path()).unwrap();
             store.put_assigned(&found.2).unwrap();
-            store.put_progress(id, &found.3).unwrap();
+            store.put_runner_state(id, &found.3).unwrap();
             let rewritten = pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())));
             assert!(rewritten == bytes, "no field is dropped");
             found

@@ -98,7 +98,7 @@ pub struct ClientConfig {
     /// Whether task output is copied to the systemd journal.
     pub journal: nomadd_supervisor::JournalMode,
     /// The binary of the executor, the monitor process of each task; `None` looks next to the agent's.
-    pub executor: Option<PathBuf>,
+    pub executor_binary: Option<PathBuf>,
     /// The default rlimits of tasks: those that the agent started with, if it raised its own.
     pub task_rlimits: Vec<nomadd_supervisor::Rlimit>,
     /// The drivers' configuration (`plugin "raw_exec" { config { … } }`).
@@ -294,7 +294,7 @@ impl ClientConfig {
             cgroup_parent: "nomad.slice".to_owned(),
             supervisor: nomadd_supervisor::SupervisorKind::Auto,
             journal: nomadd_supervisor::JournalMode::default(),
-            executor: None,
+            executor_binary: None,
             task_rlimits: Vec::new(),
             drivers: DriverConfig::default(),
             options: BTreeMap::new(),

@@ -23,7 +23,7 @@ pub struct ServerContact {
 
 impl ServerContact {
     /// Continues from the time that was persisted before the agent restarted, or from now.
-    pub fn resume(persisted: Option<Duration>) -> Self {
+    pub fn from_stored(persisted: Option<Duration>) -> Self {
         let agent_started_at = since_boot();
         let contact = Self { agent_started_at, first_response: OnceLock::new(), last_response: AtomicU64::new(0) };
         contact.set_last_response(persisted.unwrap_or(agent_started_at));
@@ -80,20 +80,20 @@ mod tests {
     #[test]
     fn the_time_without_contact_continues_across_an_agent_restart() {
         let uptime = since_boot();
-        let contact = ServerContact::resume(Some(Duration::ZERO));
+        let contact = ServerContact::from_stored(Some(Duration::ZERO));
         assert!(contact.time_since_contact() >= uptime, "no server has responded since the boot");
         assert_eq!(contact.connected_duration(), Duration::ZERO);
         contact.record_response();
         assert!(contact.last_response_at() >= Duration::from_millis(uptime.as_millis() as u64));
         assert!(
-            ServerContact::resume(None).last_response_at() >= contact.last_response_at(),
+            ServerContact::from_stored(None).last_response_at() >= contact.last_response_at(),
             "without a persisted time, it counts from now"
         );
     }
 
     #[test]
     fn contact_duration_counts_from_the_first_response() {
-        let contact = ServerContact { agent_started_at: Duration::ZERO, ..ServerContact::resume(None) };
+        let contact = ServerContact { agent_started_at: Duration::ZERO, ..ServerContact::from_stored(None) };
         contact.record_response();
         assert_eq!(contact.connected_duration(), Duration::ZERO);
     }

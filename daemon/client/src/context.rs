@@ -10,7 +10,7 @@ use nomadd_driver::Registry;
 use nomadd_model::Node;
 use nomadd_network::Networks;
 use nomadd_rpc::Connection;
-use nomadd_runtime::{Pool, Runtime};
+use nomadd_runtime::{BlockingPool, Runtime};
 use nomadd_supervisor::Supervisor;
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, watch};
@@ -38,19 +38,19 @@ pub struct Context {
     pub runtime: Runtime,
     /// Threads for file I/O. They are separate from the runtime's pool, so that a task start does not wait for the
     /// scheduler.
-    pub pool: Pool,
+    pub file_io_pool: BlockingPool,
     /// Threads that prepare task starts, which may block on an unresponsive file system that a job names.
-    pub start_pool: Pool,
+    pub start_pool: BlockingPool,
     /// Threads that remove an exited container's files, of which there may be millions.
-    pub cleanup_pool: Pool,
+    pub cleanup_pool: BlockingPool,
     /// Threads for API reads, which may block like those of `start_pool`.
-    pub read_pool: Pool,
+    pub read_pool: BlockingPool,
     /// Threads for incoming disk migrations, so that starts do not wait for them.
-    pub import_pool: Pool,
+    pub import_pool: BlockingPool,
     /// Threads for outgoing disk migrations, so that two nodes that migrate to each other cannot deadlock.
-    pub export_pool: Pool,
+    pub migration_export_pool: BlockingPool,
     /// Threads that remove allocation directories, which can take minutes.
-    pub removal_pool: Pool,
+    pub removal_pool: BlockingPool,
     /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
     /// Runs processes.
@@ -62,7 +62,7 @@ pub struct Context {
     /// The local state.
     pub store: Store,
     /// The dynamic node metadata.
-    pub metadata: DynamicMetadata,
+    pub node_meta: DynamicMetadata,
     /// The queue of allocation updates for the servers.
     pub updates: UpdateQueue,
     /// The part of the agent's environment that tasks may inherit.
@@ -110,7 +110,7 @@ pub struct ContextParts {
     /// The local state.
     pub store: Store,
     /// The dynamic node metadata.
-    pub metadata: DynamicMetadata,
+    pub node_meta: DynamicMetadata,
     /// The fingerprinted node.
     pub node: NodeHandle,
     /// The node's volumes and storage plugins.
@@ -140,36 +140,41 @@ impl Context {
             drivers,
             networks,
             store,
-            metadata,
+            node_meta,
             node,
             storage,
             vaults,
             consul,
         } = parts;
         let host_environment = host_environment(&config, std::env::vars_os());
-        let (pool, import_pool) = (Pool::with_threads(FILE_THREADS), Pool::with_threads(TRANSFER_THREADS));
-        let (start_pool, cleanup_pool, read_pool) =
-            (Pool::with_threads(START_THREADS), Pool::with_threads(START_THREADS), Pool::with_threads(FILE_THREADS));
-        let (removal_pool, export_pool) = (Pool::with_threads(TRANSFER_THREADS), Pool::with_threads(TRANSFER_THREADS));
+        let (file_io_pool, import_pool) =
+            (BlockingPool::with_threads(FILE_THREADS), BlockingPool::with_threads(TRANSFER_THREADS));
+        let (start_pool, cleanup_pool, read_pool) = (
+            BlockingPool::with_threads(START_THREADS),
+            BlockingPool::with_threads(START_THREADS),
+            BlockingPool::with_threads(FILE_THREADS),
+        );
+        let (removal_pool, migration_export_pool) =
+            (BlockingPool::with_threads(TRANSFER_THREADS), BlockingPool::with_threads(TRANSFER_THREADS));
         let updates = UpdateQueue::default();
         let catalog = crate::catalog::cache(node.clone(), consul.as_ref(), runtime.clone());
         Self {
             config,
             identity,
             runtime,
-            pool,
+            file_io_pool,
             start_pool,
             cleanup_pool,
             read_pool,
             import_pool,
-            export_pool,
+            migration_export_pool,
             removal_pool,
             connection,
             supervisor,
             drivers,
             networks,
             store,
-            metadata,
+            node_meta,
             updates,
             host_environment,
             uplink: Uplink::default(),

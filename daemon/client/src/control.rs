@@ -41,7 +41,7 @@ impl Client {
 }
 
 async fn control_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>, handler: TunnelHandler) {
-    let mut registrations = inner.registrations.subscribe();
+    let mut registrations = inner.registration_count.subscribe();
     let (node_id, secret) = (inner.context.identity.id, inner.context.identity.secret);
     let Ok(request) = encode(&NodeControlRequest { node_id, secret }) else { return };
     loop {

@@ -64,7 +64,7 @@ pub enum DirAccess {
 
 /// The owner of a task's directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum DirectoryOwner {
     /// A user of this host.
     User {
         /// User id.
@@ -162,7 +162,7 @@ impl AllocationDirectory {
     }
 
     /// Makes the task's user the owner of its directories.
-    pub fn chown_task_dirs(&self, name: &str, owner: Owner) -> Result<(), DirectoryError> {
+    pub fn chown_task_dirs(&self, name: &str, owner: DirectoryOwner) -> Result<(), DirectoryError> {
         let TaskDirectory { root, local, secrets, private } = self.task(name);
         // The task may have replaced a directory, so symlinks are not followed.
         let chown = |parent: &OwnedFd, path: &Path, mode: u32| -> Result<OwnedFd, DirectoryError> {
@@ -170,15 +170,15 @@ impl AllocationDirectory {
             let chown_error = |error: rustix::io::Errno| io_error("change the owner of", path)(error.into());
             let directory =
                 openat(parent, path.file_name().unwrap_or_default(), flags, Mode::empty()).map_err(chown_error)?;
-            if let (Owner::User { uid, gid }, true) = (owner, rustix::process::geteuid().is_root()) {
+            if let (DirectoryOwner::User { uid, gid }, true) = (owner, rustix::process::geteuid().is_root()) {
                 fchown(&directory, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).map_err(chown_error)?;
             }
             fchmod(&directory, Mode::from_raw_mode(mode)).map_err(chown_error)?;
             Ok(directory)
         };
         let (root_mode, local_mode, secrets_mode) = match owner {
-            Owner::User { .. } => (0o755, 0o755, 0o700),
-            Owner::Container => (0o700, 0o777, 0o777),
+            DirectoryOwner::User { .. } => (0o755, 0o755, 0o700),
+            DirectoryOwner::Container => (0o700, 0o777, 0o777),
         };
         let parent = fs::File::open(&self.root).map_err(io_error("open", &self.root))?.into();
         let root = chown(&parent, &root, root_mode)?;
@@ -351,9 +351,9 @@ mod tests {
         ];
         let dir = TempDir::new("alloc-dir");
         let current_user =
-            Owner::User { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
+            DirectoryOwner::User { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
         for (number, access, owner, expected) in [
-            (1, DirAccess::Mounts, Owner::Container, "700 777 777 777 777 700 777 1777 777 777"),
+            (1, DirAccess::Mounts, DirectoryOwner::Container, "700 777 777 777 777 700 777 1777 777 777"),
             (2, DirAccess::Host, current_user, "711 1777 1777 1777 1777 755 755 1777 700 700"),
             (3, DirAccess::SeveralUsers, current_user, "711 777 777 777 777 755 755 1777 700 700"),
         ] {
@@ -379,20 +379,20 @@ mod tests {
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([5; 16]));
         directory.build(DirAccess::Host).unwrap();
         let local = directory.build_task("web", 1).unwrap().local;
-        let share = dir.path().join("share");
-        fs::create_dir_all(share.join("inner")).unwrap();
-        fs::write(share.join("inner/file"), "x").unwrap();
+        let external_dir = dir.path().join("share");
+        fs::create_dir_all(external_dir.join("inner")).unwrap();
+        fs::write(external_dir.join("inner/file"), "x").unwrap();
         fs::create_dir(local.join("the data")).unwrap();
         // Two bind mounts from the same file system.
         for _ in 0..2 {
-            match rustix::mount::mount_bind(&share, local.join("the data")) {
+            match rustix::mount::mount_bind(&external_dir, local.join("the data")) {
                 Ok(()) => {}
                 Err(error) => return eprintln!("SKIPPED: nothing can be mounted here: {error}"),
             }
         }
         directory.destroy().unwrap();
         assert!(!directory.root().exists());
-        assert_eq!(fs::read_to_string(share.join("inner/file")).unwrap(), "x");
+        assert_eq!(fs::read_to_string(external_dir.join("inner/file")).unwrap(), "x");
     }
 
     #[test]
@@ -431,7 +431,10 @@ mod tests {
         fs::create_dir(&other).unwrap();
         fs::remove_dir(&local).unwrap();
         std::os::unix::fs::symlink(&other, &local).unwrap();
-        assert!(matches!(directory.chown_task_dirs("web", Owner::Container), Err(DirectoryError::System { .. })));
+        assert!(matches!(
+            directory.chown_task_dirs("web", DirectoryOwner::Container),
+            Err(DirectoryError::System { .. })
+        ));
         assert_ne!(fs::metadata(&other).unwrap().permissions().mode() & 0o777, 0o777);
         directory.destroy().unwrap();
     }

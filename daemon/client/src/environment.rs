@@ -40,7 +40,7 @@ pub struct EnvironmentInputs<'a> {
     /// The network of the allocation, when it has one of its own.
     pub network: Option<&'a AllocNetworkStatus>,
     /// The part of the agent's environment that tasks may inherit.
-    pub host: &'a BTreeMap<String, String>,
+    pub host_environment: &'a BTreeMap<String, String>,
     /// The task's tokens and secrets.
     pub credentials: &'a Credentials,
 }
@@ -73,7 +73,7 @@ impl Credentials {
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,
-    references: BTreeMap<String, String>,
+    node_references: BTreeMap<String, String>,
     secrets: SecretMap,
 }
 
@@ -81,11 +81,12 @@ impl Environment {
     /// Builds the environment of a task.
     pub fn build(inputs: &EnvironmentInputs<'_>) -> Self {
         let references = node_references(inputs.node, inputs.region);
-        let mut environment = Self { variables: builtin_variables(inputs), references, secrets: SecretMap::default() };
+        let mut environment =
+            Self { variables: builtin_variables(inputs), node_references: references, secrets: SecretMap::default() };
         for meta in [&inputs.job.meta, &inputs.group.meta, &inputs.task.meta] {
             environment.add_meta(meta);
         }
-        for (name, value) in inputs.host {
+        for (name, value) in inputs.host_environment {
             environment.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
         // These come after the meta, which a dispatching user chooses and which must not refer to them.
@@ -119,8 +120,8 @@ impl Environment {
     }
 
     /// What `${attr.…}`, `${node.…}` and `${meta.…}` refer to.
-    pub fn references(&self) -> &BTreeMap<String, String> {
-        &self.references
+    pub fn node_references(&self) -> &BTreeMap<String, String> {
+        &self.node_references
     }
 
     /// The variables of the process.
@@ -162,7 +163,7 @@ impl Environment {
             return Some(value);
         }
         // A reference may use a label or key as the job writes it, such as `${NOMAD_META_my-key}`.
-        let resolved = self.references.get(reference).or_else(|| self.secrets.get(reference));
+        let resolved = self.node_references.get(reference).or_else(|| self.secrets.get(reference));
         resolved.or_else(|| self.variables.get(&sanitize_name(reference))).map(String::as_str)
     }
 
@@ -430,7 +431,8 @@ mod tests {
         };
         change(&mut task, &mut allocation);
         group.tasks.push(task.clone());
-        let host = [("PATH".to_owned(), "/bin".to_owned()), ("NOMAD_DC".to_owned(), "fake".to_owned())].into();
+        let host_environment =
+            [("PATH".to_owned(), "/bin".to_owned()), ("NOMAD_DC".to_owned(), "fake".to_owned())].into();
         Environment::build(&EnvironmentInputs {
             node: &node,
             region: "global",
@@ -444,7 +446,7 @@ mod tests {
             secrets_dir: Path::new("/a/t/secrets"),
             parent_cgroup: "nomad.slice",
             network,
-            host: &host,
+            host_environment: &host_environment,
             credentials: &Credentials::default(),
         })
     }

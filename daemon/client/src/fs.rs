@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nomadd_model::{AllocFileInfo, AllocationId, Duration, TaskStatus};
-use nomadd_runtime::Pool;
+use nomadd_runtime::BlockingPool;
 use tokio::sync::mpsc;
 
 use crate::allocation::disk_migration;
@@ -155,33 +155,34 @@ pub enum FollowMode {
 #[derive(Clone, Debug)]
 pub struct AllocationFiles {
     shared: Arc<SharedAllocState>,
-    pool: Pool,
+    read_pool: BlockingPool,
 }
 
 impl Client {
     /// The files of an allocation, which may be terminal.
     pub fn files(&self, id: AllocationId) -> Result<AllocationFiles, FsError> {
         let shared = self.0.shared_alloc(id).map_err(|_| FsError::UnknownAllocation(id))?;
-        Ok(AllocationFiles { shared, pool: self.0.context.read_pool.clone() })
+        Ok(AllocationFiles { shared, read_pool: self.0.context.read_pool.clone() })
     }
 
     /// The allocation's ephemeral disk as a tar stream, which ends with an error if it is interrupted. Waits until no
     /// task runs, because a failed allocation can have tasks that still write.
     pub async fn snapshot(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
         let files = self.files(id)?;
-        let chain = client::predecessors(&self.0.lock_allocations(), id);
-        files.shared.runner.closed().await;
+        let predecessor_chain = client::predecessors(&self.0.lock_allocations(), id);
+        files.shared.runner_inbox.closed().await;
         // If it never started, its predecessor has the files.
-        let previous_id = chain.last().map(|(alloc, _)| alloc.lock().assigned.allocation.previous_allocation);
+        let previous_id =
+            predecessor_chain.last().map(|(alloc, _)| alloc.lock().assigned.allocation.previous_allocation);
         let remote_id = previous_id.filter(|previous_id| previous_id.is_some());
-        let source_alloc = chain.into_iter().find(|(alloc, _)| alloc.lock().has_directories);
-        let (source_alloc, hold) =
+        let source_alloc = predecessor_chain.into_iter().find(|(alloc, _)| alloc.lock().has_directories);
+        let (source_alloc, file_guard) =
             source_alloc.ok_or_else(|| remote_id.map_or(FsError::UnknownAllocation(id), FsError::HeldByPredecessor))?;
         Ok(disk_migration::stream_archive(
             &self.0.context,
             source_alloc.directory.root().to_owned(),
             files.task_names(),
-            hold,
+            file_guard,
         ))
     }
 }
@@ -216,7 +217,7 @@ impl AllocationFiles {
         work: impl FnOnce(&confined::ConfinedRoot) -> Result<T, FsError> + Send + 'static,
     ) -> Result<T, FsError> {
         let root = self.root();
-        self.pool.run(move || work(&root)).await.map_err(|_| FsError::ShuttingDown)?
+        self.read_pool.run(move || work(&root)).await.map_err(|_| FsError::ShuttingDown)?
     }
 
     /// The entries of a directory, sorted by name.
@@ -243,7 +244,7 @@ impl AllocationFiles {
             path,
             offset,
             remaining_bytes: limit.unwrap_or(u64::MAX),
-            pool: self.pool.clone(),
+            read_pool: self.read_pool.clone(),
         })
     }
 
@@ -257,7 +258,7 @@ impl AllocationFiles {
     ) -> Result<FileStream, FsError> {
         let name = path.to_owned();
         let opened = self.run_blocking(move |root| FileStream::open(root, &name, origin, offset)).await?;
-        Ok(opened.with_pool_and_mode(self.pool.clone(), follow))
+        Ok(opened.with_pool_and_mode(self.read_pool.clone(), follow))
     }
 
     /// Reads a task's output across its rotated files, optionally following it until the task is dead.
@@ -300,7 +301,7 @@ pub struct FileReader {
     path: PathBuf,
     offset: u64,
     remaining_bytes: u64,
-    pool: Pool,
+    read_pool: BlockingPool,
 }
 
 impl FileReader {
@@ -310,7 +311,7 @@ impl FileReader {
         if max_bytes == 0 {
             return Ok(None);
         }
-        let bytes = read_at(&self.pool, &self.file, &self.path, self.offset, max_bytes).await?;
+        let bytes = read_at(&self.read_pool, &self.file, &self.path, self.offset, max_bytes).await?;
         self.offset += bytes.len() as u64;
         self.remaining_bytes -= bytes.len() as u64;
         Ok((!bytes.is_empty()).then_some(bytes))
@@ -319,7 +320,7 @@ impl FileReader {
 
 /// Reads up to `max_bytes` bytes at an offset; empty at the end of the file.
 async fn read_at(
-    pool: &Pool,
+    pool: &BlockingPool,
     file: &Arc<OwnedFd>,
     path: &std::path::Path,
     offset: u64,

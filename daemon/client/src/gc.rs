@@ -85,7 +85,7 @@ pub async fn gc_loop(inner: Arc<ClientInner>) {
     loop {
         tokio::time::sleep(interval).await;
         collect(&inner).await;
-        if inner.contact.connected_duration() >= (interval * GRACE_INTERVALS).min(MAX_GRACE) {
+        if inner.server_contact.connected_duration() >= (interval * GRACE_INTERVALS).min(MAX_GRACE) {
             remove_orphans_and_images(&inner).await;
         }
     }
@@ -95,7 +95,7 @@ async fn collect(inner: &Arc<ClientInner>) {
     loop {
         let allocation_count = inner.lock_allocations().len();
         let alloc_dir = inner.context.config.alloc_dir.clone();
-        let disk = inner.context.pool.run(move || stats::disk_stats(&alloc_dir, "", "")).await.ok().flatten();
+        let disk = inner.context.file_io_pool.run(move || stats::disk_stats(&alloc_dir, "", "")).await.ok().flatten();
         let disk = disk.unwrap_or_default();
         let usage = NodeUsage {
             disk_percent: disk.used_percent,

@@ -46,20 +46,20 @@ impl Client {
 
     /// The number of allocations that are not terminal.
     pub fn running_allocation_count(&self) -> usize {
-        self.0.lock_allocations().values().filter(|shared| !shared.runner.is_closed()).count()
+        self.0.lock_allocations().values().filter(|alloc_state| !alloc_state.runner_inbox.is_closed()).count()
     }
 }
 
 /// Stops allocations until the next boot, and waits for those that can exit.
 async fn suspend_all(allocations: &[Arc<SharedAllocState>]) {
-    for shared in allocations {
+    for alloc_state in allocations {
         // A terminal allocation has no runner.
-        drop(shared.runner.send(RunnerMessage::HostShutdown).await);
+        drop(alloc_state.runner_inbox.send(RunnerMessage::HostShutdown).await);
     }
-    for shared in allocations {
-        while tokio::time::timeout(HANG_CHECK_INTERVAL, shared.runner.closed()).await.is_err() {
-            if shared.lock().is_stuck() {
-                tracing::warn!(id = %shared.id, "processes of an allocation are blocked in the kernel; continuing the shutdown without them");
+    for alloc_state in allocations {
+        while tokio::time::timeout(HANG_CHECK_INTERVAL, alloc_state.runner_inbox.closed()).await.is_err() {
+            if alloc_state.lock().is_stuck() {
+                tracing::warn!(id = %alloc_state.id, "processes of an allocation are blocked in the kernel; continuing the shutdown without them");
                 break;
             }
         }

@@ -126,7 +126,7 @@ impl ServerList {
     }
 
     /// Uses only the server in the same process until other servers are set, and never after that.
-    pub fn pin_to_local(&self, local: &str) {
+    pub fn use_only_local(&self, local: &str) {
         self.lock().local = Some(local.to_owned());
         self.set(vec![local.to_owned()]);
     }
@@ -476,7 +476,7 @@ mod tests {
         let fake = Arc::new(FakeCluster::default());
         let dial = Arc::new(FakeDial(Arc::clone(&fake)));
         let servers = ServerList::start(Vec::new(), "global", dial, Runtime::simulated(7));
-        servers.pin_to_local("a:1");
+        servers.use_only_local("a:1");
         let mut updates = servers.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
         tokio::time::sleep(2 * REBALANCE_INTERVAL).await;
         fake.down.lock().unwrap().push("a:1".into());
@@ -490,7 +490,7 @@ mod tests {
         let mut known = servers.addresses();
         known.sort();
         assert_eq!(known, ["b:1", "c:1"]);
-        servers.pin_to_local("a:1");
+        servers.use_only_local("a:1");
         assert_eq!(servers.call(Method::NodeHeartbeat, Vec::new()).await.unwrap(), b"a:1");
     }
 

@@ -56,7 +56,7 @@ pub enum StartError {
     Drivers(#[from] nomadd_driver::ConfigError),
     /// A `vault` block or the `consul` block is unusable.
     #[error("cannot use the {0} block of the configuration")]
-    Upstream(&'static str, #[source] SetupError),
+    IntegrationConfig(&'static str, #[source] SetupError),
     /// Fingerprinting failed.
     #[error(transparent)]
     Fingerprint(#[from] fingerprint::FingerprintError),
@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<Self, StartError> {
         let supervisor_config = nomadd_supervisor::Config {
             cgroup_parent: config.cgroup_parent.clone(),
-            executor: config.executor.clone(),
+            executor: config.executor_binary.clone(),
             rlimits: config.task_rlimits.clone(),
             journal: config.journal,
         };
@@ -87,9 +87,9 @@ impl Client {
         supervisor: Arc<dyn Supervisor>,
     ) -> Result<Self, StartError> {
         let vaults = config.vault.iter().map(Vault::new).collect::<Result<_, _>>();
-        let vaults = vaults.map_err(|error| StartError::Upstream("vault", error))?;
+        let vaults = vaults.map_err(|error| StartError::IntegrationConfig("vault", error))?;
         let consul = config.consul.as_ref().map(Consul::new).transpose();
-        let consul = consul.map_err(|error| StartError::Upstream("consul", error))?;
+        let consul = consul.map_err(|error| StartError::IntegrationConfig("consul", error))?;
         let (identity, lock) = identity::open(&config.state_dir)?;
         let store = Store::open(&config.state_dir)?;
         create_alloc_dir(&config.alloc_dir)
@@ -102,9 +102,9 @@ impl Client {
         let ProbedVolumes { available, pending } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
         node.host_volumes = available;
         let stored = store.restore()?;
-        let metadata = DynamicMetadata::restore(&store)?;
-        metadata.apply_to(&mut node);
-        let node = NodeHandle::new(identity, Arc::clone(&connection), node, metadata.registration_trigger());
+        let node_meta = DynamicMetadata::restore(&store)?;
+        node_meta.apply_to(&mut node);
+        let node = NodeHandle::new(identity, Arc::clone(&connection), node, node_meta.registration_trigger());
         let storage = Storage::open(&config, node.clone(), runtime.clone()).await?;
         let networks = build_networks(&config, &runtime);
         let context = Arc::new(Context::new(ContextParts {
@@ -116,7 +116,7 @@ impl Client {
             drivers,
             networks,
             store,
-            metadata,
+            node_meta,
             node,
             storage,
             vaults,
@@ -127,17 +127,17 @@ impl Client {
             tasks.map(|task| TaskHandleId::new(allocation.id().to_string(), task))
         });
         let task_ids: Vec<TaskHandleId> = task_ids.collect();
-        let sweep_context = Arc::clone(&context);
+        let cleanup_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
         // interrupts it, the restarted agent finishes it. It borrows `import_pool`, the threads for incoming disk
         // migrations.
-        let sweep = move || {
-            sweep_context.drivers.remove_orphans(&task_ids, |allocation| {
-                belongs_to_other_agent(&sweep_context.config.alloc_dir, allocation)
+        let remove_orphans = move || {
+            cleanup_context.drivers.remove_orphans(&task_ids, |allocation| {
+                belongs_to_other_agent(&cleanup_context.config.alloc_dir, allocation)
             });
         };
-        drop(context.import_pool.run(sweep).await);
-        let contact = ServerContact::resume(context.store.contact()?);
+        drop(context.import_pool.run(remove_orphans).await);
+        let contact = ServerContact::from_stored(context.store.last_server_contact()?);
         let inner = Arc::new(ClientInner::new(context, contact, lock));
         let stored_ids: BTreeSet<String> = stored.iter().map(|allocation| allocation.id().to_string()).collect();
         for allocation in stored {
@@ -148,15 +148,15 @@ impl Client {
         // List the networks before new ones exist, and tear them down in the background, because CNI plugins can hang.
         let mut unused = inner.context.networks.ids_with_prefix("");
         unused.retain(|id| !stored_ids.contains(network::allocation_id_of(id)));
-        let sweep_context = Arc::clone(&inner.context);
+        let cleanup_context = Arc::clone(&inner.context);
         tasks.spawn(TaskKind::Background, async move {
-            sweep_context.networks.restore_firewall_rules().await;
-            sweep_context.networks.remove_unused(unused).await;
+            cleanup_context.networks.restore_firewall_rules().await;
+            cleanup_context.networks.remove_unused(unused).await;
         });
         tasks.spawn(TaskKind::Background, fingerprint::plugins(Arc::clone(&inner.context)));
         tasks.spawn(
             TaskKind::Background,
-            fingerprint::watch_addresses(Arc::clone(&inner.context), inner.registrations.clone()),
+            fingerprint::watch_addresses(Arc::clone(&inner.context), inner.registration_count.clone()),
         );
         tasks.spawn(TaskKind::Background, fingerprint::integrations(Arc::clone(&inner.context)));
         if let Some(consul) = inner.context.consul.clone() {
@@ -176,8 +176,8 @@ impl Client {
 impl ClientInner {
     async fn restore(self: &Arc<Self>, stored: StoredAllocation) {
         match stored {
-            StoredAllocation::Intact(assigned, progress) => {
-                self.spawn_runner(*assigned, RunnerOrigin::Restored(progress))
+            StoredAllocation::Intact(assigned, runner_state) => {
+                self.spawn_runner(*assigned, RunnerOrigin::Restored(runner_state))
             }
             StoredAllocation::Corrupt(id) => {
                 tracing::warn!(%id, "the state of an allocation is unreadable; cleaning up the allocation");
@@ -200,7 +200,7 @@ impl ClientInner {
 
 /// The manager of allocation networks. A missing executor binary is reported when a network is first set up.
 fn build_networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
-    let helper = nomadd_supervisor::executor_program(config.executor.as_deref());
+    let helper = nomadd_supervisor::executor_program(config.executor_binary.as_deref());
     let helper = helper.unwrap_or_else(|_| "nomadd-executor".into());
     let mut network_config = nomadd_network::Config::new(config.state_dir.join("networks"), helper);
     network_config.plugin_dirs.clone_from(&config.network.plugin_dirs);

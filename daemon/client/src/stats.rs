@@ -94,14 +94,15 @@ impl Client {
         id: AllocationId,
         task: Option<&str>,
     ) -> Result<AllocResourceUsage, RequestError> {
-        let shared = self.0.shared_alloc(id)?;
-        shared.wait_for_adoption().await;
+        let alloc_state = self.0.shared_alloc(id)?;
+        alloc_state.wait_for_adoption().await;
         let running: Vec<(SharedStr, Handle, Option<Usage>)> = {
-            let view = shared.lock();
-            if let Some(task) = task.filter(|task| view.task(task).is_none()) {
+            let locked_state = alloc_state.lock();
+            if let Some(task) = task.filter(|task| locked_state.task(task).is_none()) {
                 return Err(RequestError::UnknownTask(task.to_owned()));
             }
-            let selected = view.running.iter().filter(|(name, _)| task.is_none_or(|task| task == name.as_str()));
+            let selected =
+                locked_state.running.iter().filter(|(name, _)| task.is_none_or(|task| task == name.as_str()));
             selected.map(|(name, running)| (name.clone(), running.handle.clone(), running.usage.clone())).collect()
         };
         let node = self.node();
@@ -121,7 +122,7 @@ impl Client {
             usage
                 .tasks
                 .insert(name.to_string(), TaskResourceUsage { pids, resource_usage: Some(task_stats), timestamp });
-            if let Some(RunningTask { usage, .. }) = shared.lock().running.get_mut(&name) {
+            if let Some(RunningTask { usage, .. }) = alloc_state.lock().running.get_mut(&name) {
                 *usage = Some(current);
             }
         }
@@ -159,12 +160,12 @@ fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duratio
         device_stats: Vec::new(),
         memory_stats: Some(MemoryStats {
             cache: current.cache,
-            kernel_usage: current.kernel,
-            max_usage: current.max_usage,
+            kernel_usage: current.kernel_memory,
+            max_usage: current.memory_peak,
             measured: measured_memory,
             rss: current.rss,
             swap: current.swap,
-            usage: current.usage,
+            usage: current.memory_total,
             ..MemoryStats::default()
         }),
     }

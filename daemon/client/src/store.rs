@@ -25,7 +25,7 @@ use crate::allocation::state_machine::StoredRunnerState;
 /// The first byte of every file.
 const FORMAT_VERSION: u8 = 1;
 const ASSIGNMENT_FILE: &str = "allocation";
-const PROGRESS_FILE: &str = "progress";
+const RUNNER_STATE_FILE: &str = "progress";
 const METADATA_FILE: &str = "metadata";
 const HOOKS_DIR: &str = "hooks";
 const BOOT_ID_FILE: &str = "boot";
@@ -113,8 +113,8 @@ impl StoredAllocation {
     }
 
     fn suspend(&mut self) {
-        if let Self::Intact(_, progress) = self {
-            progress.suspended |= !progress.is_done();
+        if let Self::Intact(_, runner_state) = self {
+            runner_state.suspended |= !runner_state.is_done();
         }
     }
 }
@@ -142,10 +142,10 @@ impl Store {
     pub fn create_allocation(
         &self,
         assigned: &AssignedAllocation,
-        progress: &StoredRunnerState,
+        runner_state: &StoredRunnerState,
     ) -> Result<(), StoreError> {
         self.create_allocation_directory(assigned.allocation.id)?;
-        self.put_progress(assigned.allocation.id, progress)?;
+        self.put_runner_state(assigned.allocation.id, runner_state)?;
         self.put_assigned(assigned)
     }
 
@@ -165,8 +165,8 @@ impl Store {
     }
 
     /// Persists an allocation's runner state.
-    pub fn put_progress(&self, id: AllocationId, progress: &StoredRunnerState) -> Result<(), StoreError> {
-        write(&self.allocation_dir(id), PROGRESS_FILE, progress, Durability::Unsynced)
+    pub fn put_runner_state(&self, id: AllocationId, runner_state: &StoredRunnerState) -> Result<(), StoreError> {
+        write(&self.allocation_dir(id), RUNNER_STATE_FILE, runner_state, Durability::Unsynced)
     }
 
     /// Saves the state of a hook.
@@ -200,7 +200,7 @@ impl Store {
     }
 
     /// Persists when a server last responded, measured from the boot.
-    pub fn put_contact(&self, last_response: std::time::Duration) -> Result<(), StoreError> {
+    pub fn put_last_server_contact(&self, last_response: std::time::Duration) -> Result<(), StoreError> {
         let last_response = Duration(i64::try_from(last_response.as_nanos()).unwrap_or(i64::MAX));
         write(
             &self.state_dir,
@@ -211,7 +211,7 @@ impl Store {
     }
 
     /// When a server last responded, unless the host has rebooted since.
-    pub fn contact(&self) -> Result<Option<std::time::Duration>, StoreError> {
+    pub fn last_server_contact(&self) -> Result<Option<std::time::Duration>, StoreError> {
         let stored =
             read::<StoredContact>(&self.state_dir, CONTACT_FILE)?.filter(|stored| stored.boot_id == current_boot_id());
         Ok(stored.map(|stored| stored.last_response.to_std()))
@@ -257,10 +257,10 @@ impl Store {
             if let Some(job) = assigned.as_mut().and_then(|assigned| assigned.job.as_mut()) {
                 deduplicate_job(&mut jobs, job);
             }
-            let progress = read::<StoredRunnerState>(&entry.path(), PROGRESS_FILE)?;
+            let runner_state = read::<StoredRunnerState>(&entry.path(), RUNNER_STATE_FILE)?;
             stored.push(match assigned {
                 Some(assigned) if assigned.allocation.id == id => {
-                    StoredAllocation::Intact(Box::new(assigned), progress.unwrap_or_default())
+                    StoredAllocation::Intact(Box::new(assigned), runner_state.unwrap_or_default())
                 }
                 _ => StoredAllocation::Corrupt(id),
             });
@@ -280,8 +280,8 @@ impl Store {
     /// The boot ID is written last, so that an interrupted agent detects the reboot again.
     fn persist_boot_id(&self, boot_id: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
         for allocation in stored {
-            if let StoredAllocation::Intact(assigned, progress) = allocation {
-                self.put_progress(assigned.allocation.id, progress)?;
+            if let StoredAllocation::Intact(assigned, runner_state) = allocation {
+                self.put_runner_state(assigned.allocation.id, runner_state)?;
             }
         }
         write(&self.state_dir, BOOT_ID_FILE, &boot_id, Durability::Synced)
@@ -351,15 +351,15 @@ mod tests {
         let id = AllocationId::from_random([1; 16]);
         let assigned = AssignedAllocation { allocation: Allocation { id, ..Allocation::default() }, job: None };
         store.put_assigned(&assigned).unwrap();
-        let progress = StoredRunnerState { start_time: Time(7), ..StoredRunnerState::default() };
-        store.put_progress(id, &progress).unwrap();
+        let runner_state = StoredRunnerState { start_time: Time(7), ..StoredRunnerState::default() };
+        store.put_runner_state(id, &runner_state).unwrap();
         let corrupt = AllocationId::from_random([2; 16]);
         fs::create_dir(store.allocation_dir(corrupt)).unwrap();
         fs::write(store.allocation_dir(corrupt).join(ASSIGNMENT_FILE), b"").unwrap();
         let mut stored = store.restore().unwrap();
         stored.sort_by_key(|stored| matches!(stored, StoredAllocation::Corrupt(_)));
         assert!(
-            matches!(&stored[0], StoredAllocation::Intact(stored_assignment, stored_progress) if **stored_assignment == assigned && *stored_progress == progress)
+            matches!(&stored[0], StoredAllocation::Intact(stored_assignment, stored_runner_state) if **stored_assignment == assigned && *stored_runner_state == runner_state)
         );
         assert!(matches!(stored[1], StoredAllocation::Corrupt(id) if id == corrupt));
         store.remove(id).unwrap();
@@ -374,7 +374,7 @@ mod tests {
         let allocation = Allocation { id: AllocationId::from_random([1; 16]), ..Allocation::default() };
         let directory = store.allocation_dir(allocation.id);
         let assigned = AssignedAllocation { allocation, job: None };
-        for file in [PROGRESS_FILE, ASSIGNMENT_FILE] {
+        for file in [RUNNER_STATE_FILE, ASSIGNMENT_FILE] {
             let obstacle = directory.join(file);
             fs::create_dir_all(&obstacle).unwrap();
             assert!(store.create_allocation(&assigned, &StoredRunnerState::default()).is_err(), "{file}");
@@ -412,7 +412,9 @@ mod tests {
             let restored = store.restore().unwrap().into_iter();
             let mut found: Vec<_> = restored
                 .map(|stored| match stored {
-                    StoredAllocation::Intact(assigned, progress) => (assigned.allocation.id, progress.suspended),
+                    StoredAllocation::Intact(assigned, runner_state) => {
+                        (assigned.allocation.id, runner_state.suspended)
+                    }
                     StoredAllocation::Corrupt(id) => panic!("{id}"),
                 })
                 .collect();
@@ -425,12 +427,12 @@ mod tests {
             let allocation = Allocation { id, ..Allocation::default() };
             store.put_assigned(&AssignedAllocation { allocation, job: None }).unwrap();
             let tasks = [("t".into(), StoredTask { phase, ..StoredTask::default() })].into();
-            store.put_progress(id, &StoredRunnerState { tasks, ..StoredRunnerState::default() }).unwrap();
+            store.put_runner_state(id, &StoredRunnerState { tasks, ..StoredRunnerState::default() }).unwrap();
         }
         assert_eq!(suspended(), [false, false, false]);
         write(dir.path(), BOOT_ID_FILE, &"another", Durability::Unsynced).unwrap();
         // A power loss emptied the runner state file.
-        fs::write(store.allocation_dir(AllocationId::from_random([3; 16])).join(PROGRESS_FILE), b"").unwrap();
+        fs::write(store.allocation_dir(AllocationId::from_random([3; 16])).join(RUNNER_STATE_FILE), b"").unwrap();
         assert_eq!(suspended(), [false, true, true]);
         assert_eq!(suspended(), [false, true, true], "they stay suspended until a server confirms them");
     }
@@ -449,13 +451,13 @@ mod tests {
     fn the_last_contact_is_stored_until_a_reboot() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
-        assert_eq!(store.contact().unwrap(), None);
+        assert_eq!(store.last_server_contact().unwrap(), None);
         let last_response = std::time::Duration::from_millis(1_234);
-        store.put_contact(last_response).unwrap();
-        assert_eq!(Store::open(dir.path()).unwrap().contact().unwrap(), Some(last_response));
+        store.put_last_server_contact(last_response).unwrap();
+        assert_eq!(Store::open(dir.path()).unwrap().last_server_contact().unwrap(), Some(last_response));
         let before = StoredContact { boot_id: "another".to_owned(), last_response: Duration::from_secs(1) };
         write(dir.path(), CONTACT_FILE, &before, Durability::Unsynced).unwrap();
-        assert_eq!(store.contact().unwrap(), None);
+        assert_eq!(store.last_server_contact().unwrap(), None);
     }
 
     #[test]

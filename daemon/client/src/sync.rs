@@ -46,14 +46,14 @@ async fn with_timeout<T>(future: impl Future<Output = Result<T, RpcError>>) -> R
 
 /// Resolves when the servers accept another agent as this node.
 pub async fn wait_until_displaced(inner: &ClientInner) {
-    let mut registrations = inner.registrations.subscribe();
+    let mut registration_count = inner.registration_count.subscribe();
     // The sender lives as long as the client.
-    drop(registrations.wait_for(|count| *count == 0).await);
+    drop(registration_count.wait_for(|count| *count == 0).await);
 }
 
 /// Registers the node and sends heartbeats. Registers again when a server does not know the node.
 pub async fn heartbeat_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>) {
-    let mut registration_requests = inner.context.metadata.registration_requests();
+    let mut registration_requests = inner.context.node_meta.registration_requests();
     // Constraints use cloud attributes to exclude nodes, so these get a moment to arrive before the node is
     // schedulable.
     let cloud_fingerprint = fingerprint::cloud(Arc::clone(&inner.context));
@@ -62,7 +62,7 @@ pub async fn heartbeat_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connect
     loop {
         registration_requests.mark_unchanged();
         let mut ttl = register(&inner, &*connection).await;
-        inner.registrations.send_modify(|count| *count += 1);
+        inner.registration_count.send_modify(|count| *count += 1);
         let mut failures = 0_u32;
         loop {
             // Half the TTL, with jitter, so that one lost heartbeat does no harm.
@@ -115,7 +115,7 @@ async fn register(inner: &ClientInner, connection: &dyn Connection) -> Duration 
         match with_timeout(call::<_, NodeRegisterResponse>(connection, Method::NodeRegister, &request)).await {
             Ok(response) => {
                 // Later registrations only update the node's attributes.
-                if *inner.registrations.borrow() == 0 {
+                if *inner.registration_count.borrow() == 0 {
                     tracing::info!(node_id = %request.node.id, name = %request.node.name, "node registered");
                 }
                 inner.record_contact();
@@ -125,7 +125,7 @@ async fn register(inner: &ClientInner, connection: &dyn Connection) -> Duration 
             Err(error) => {
                 if !error.is_transient() {
                     // Close the streams, so that a server does not mistake them for another agent's.
-                    inner.registrations.send_replace(0);
+                    inner.registration_count.send_replace(0);
                     let reason = error.to_string();
                     if reason != logged_reason {
                         tracing::error!(%error, "the servers reject this node; retrying");
@@ -143,10 +143,10 @@ async fn register(inner: &ClientInner, connection: &dyn Connection) -> Duration 
 
 /// Keeps the subscription to the node's allocations open, and applies its messages.
 pub async fn alloc_watch_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>) {
-    let mut registrations = inner.registrations.subscribe();
+    let mut registration_count = inner.registration_count.subscribe();
     let mut backoff = new_backoff(&inner, MAX_SUBSCRIBE_BACKOFF);
     loop {
-        if registrations.wait_for(|count| *count > 0).await.is_err() {
+        if registration_count.wait_for(|count| *count > 0).await.is_err() {
             return;
         }
         let request = NodeAllocationsRequest {
@@ -167,7 +167,7 @@ pub async fn alloc_watch_loop(inner: Arc<ClientInner>, connection: Arc<dyn Conne
                         Ok(allocations) => {
                             backoff.reset();
                             inner.record_contact();
-                            inner.apply(allocations);
+                            inner.apply_assignments(allocations);
                         }
                         Err(error) => {
                             tracing::error!(%error, "cannot decode a message from a server; resubscribing");
@@ -179,8 +179,8 @@ pub async fn alloc_watch_loop(inner: Arc<ClientInner>, connection: Arc<dyn Conne
             Err(error @ RpcError::Refused(_)) => {
                 tracing::debug!(%error, "the servers no longer accept this agent as the node; registering again");
                 // Reset this first; the following registration sets it again.
-                inner.registrations.send_replace(0);
-                inner.context.metadata.request_registration();
+                inner.registration_count.send_replace(0);
+                inner.context.node_meta.request_registration();
             }
             Err(error) => tracing::debug!(%error, "cannot subscribe to this node's allocations; retrying"),
         }
@@ -202,13 +202,16 @@ pub async fn persist_contact_loop(inner: Arc<ClientInner>) {
     let mut persisted = Duration::ZERO;
     loop {
         tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
-        let (limits, last_response) = (inner.allocations_with_disconnect_limit(), inner.contact.last_response_at());
+        let (limits, last_response) =
+            (inner.allocations_with_disconnect_limit(), inner.server_contact.last_response_at());
         let Some(shortest) = limits.into_iter().map(|(_, limit)| limit).min() else { continue };
         if last_response.saturating_sub(persisted) <= shortest / 10 {
             continue;
         }
         let store = inner.context.store.clone();
-        if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(last_response)).await {
+        if let Ok(Err(error)) =
+            inner.context.file_io_pool.run(move || store.put_last_server_contact(last_response)).await
+        {
             tracing::warn!(error = error_chain(&error), "cannot persist the time of the last server contact");
         }
         persisted = last_response;
@@ -238,10 +241,10 @@ pub async fn report_event(inner: &ClientInner, connection: &dyn Connection, mess
 
 /// Sends allocation updates to the servers, one batch at a time.
 pub async fn alloc_sync_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>) {
-    let mut registrations = inner.registrations.subscribe();
+    let mut registration_count = inner.registration_count.subscribe();
     let mut backoff = new_backoff(&inner, MAX_UPDATE_BACKOFF);
     loop {
-        if registrations.wait_for(|count| *count > 0).await.is_err() {
+        if registration_count.wait_for(|count| *count > 0).await.is_err() {
             return;
         }
         let batch = inner.context.updates.next_batch().await;
@@ -285,7 +288,7 @@ fn resend_services_later(inner: &ClientInner, updates: &[AllocationUpdate]) {
     let deferred =
         updates.iter().filter(|update| update.services.as_ref().is_some_and(|services| !services.is_empty()));
     let runners: Vec<_> =
-        deferred.filter_map(|update| Some(inner.shared_alloc(update.id).ok()?.runner.clone())).collect();
+        deferred.filter_map(|update| Some(inner.shared_alloc(update.id).ok()?.runner_inbox.clone())).collect();
     inner.context.runtime.tasks.spawn(TaskKind::Background, async move {
         tokio::time::sleep(RESEND_SERVICES_DELAY).await;
         for runner in runners {
@@ -311,6 +314,6 @@ impl ClientInner {
     /// node does not count.
     pub fn record_contact(&self) {
         self.last_contact.store(self.context.runtime.clock.now().0, Ordering::Relaxed);
-        self.contact.record_response();
+        self.server_contact.record_response();
     }
 }

@@ -48,7 +48,7 @@ impl Client {
             self.0.volume_reloads.send_replace(generation);
         });
         if diff != VolumeDiff::default() {
-            self.0.context.metadata.request_registration();
+            self.0.context.node_meta.request_registration();
         }
         self.0.offer_pending_volumes(pending, generation);
         diff
@@ -72,7 +72,7 @@ impl ClientInner {
                         node.host_volumes.insert(volume.name.clone(), volume);
                     }
                 });
-                inner.context.metadata.request_registration();
+                inner.context.node_meta.request_registration();
             });
         }
     }

@@ -22,7 +22,7 @@ use crate::files::Source;
 use crate::merge::{Diagnostics, check, overlay};
 use crate::problem::{DataError, Position, Problems, Warning};
 use crate::raw::RawConfig;
-use crate::schema::AGENT;
+use crate::schema::AGENT_SCHEMA;
 use crate::tree::{self, Entry, Node};
 
 /// A valid configuration and its warnings.
@@ -51,7 +51,7 @@ pub fn load(
     for source in sources.iter().chain(&flags) {
         match tree::parse(&source.name, &source.text) {
             Ok(mut entries) => {
-                check("", &mut entries, AGENT, &mut diagnostics);
+                check("", &mut entries, AGENT_SCHEMA, &mut diagnostics);
                 overlay(&mut merged, entries, &mut diagnostics.warnings);
             }
             Err(problem) => diagnostics.problems.push(problem),
@@ -106,13 +106,13 @@ impl<'a> Block<'a> {
     fn number(self, key: &str) -> Option<f64> {
         self.entry(key).and_then(|entry| if let Node::Number(number) = entry.node { Some(number) } else { None })
     }
-    fn flag(self, key: &str, default: bool) -> bool {
+    fn bool_or(self, key: &str, default: bool) -> bool {
         self.entry(key).map_or(default, |entry| if let Node::Bool(flag) = entry.node { flag } else { default })
     }
     fn duration(self, key: &str, default: Duration) -> Duration {
         self.text(key).and_then(|text| Duration::parse(text).ok()).unwrap_or(default)
     }
-    fn map(self, key: &str) -> BTreeMap<String, String> {
+    fn string_map(self, key: &str) -> BTreeMap<String, String> {
         let fields = self.block(key).0.into_iter().flatten();
         fields
             .filter_map(
@@ -213,7 +213,7 @@ impl Decoder {
         let advertise = root.block("advertise");
         // A server must not advertise 127.0.0.1, because its peers would dial themselves. A client is never dialled and
         // must start without a network.
-        let is_server = root.block("server").flag("enabled", false) && !development;
+        let is_server = root.block("server").bool_or("enabled", false) && !development;
         let client_fallback =
             (!is_server).then(|| interfaces.advertise_address(None).unwrap_or(IpAddr::from([127, 0, 0, 1])));
         let or_host_address = |bound: Option<IpAddr>| {
@@ -271,7 +271,7 @@ impl Decoder {
             data_dir,
             log: Log {
                 level: root.text_or("log_level", if development { "DEBUG" } else { "INFO" }).to_ascii_uppercase(),
-                json: root.flag("log_json", false),
+                json: root.bool_or("log_json", false),
                 file: root.path("log_file"),
                 rotate_duration: root.duration(
                     "log_rotate_duration",
@@ -290,16 +290,16 @@ impl Decoder {
             advertise_serf,
             tls,
             autopilot,
-            enable_debug: root.flag("enable_debug", false) || development,
-            leave_on_interrupt: root.flag("leave_on_interrupt", false),
-            leave_on_terminate: root.flag("leave_on_terminate", false),
-            response_headers: root.map("http_api_response_headers"),
+            enable_debug: root.bool_or("enable_debug", false) || development,
+            leave_on_interrupt: root.bool_or("leave_on_interrupt", false),
+            leave_on_terminate: root.bool_or("leave_on_terminate", false),
+            response_headers: root.string_map("http_api_response_headers"),
             limits: self.limits(root.block("limits")),
             telemetry: Telemetry {
-                prometheus_metrics: telemetry.flag("prometheus_metrics", false) || development,
+                prometheus_metrics: telemetry.bool_or("prometheus_metrics", false) || development,
                 collection_interval: telemetry.duration("collection_interval", seconds(1)),
-                allocation_metrics: telemetry.flag("publish_allocation_metrics", false) || development,
-                node_metrics: telemetry.flag("publish_node_metrics", false) || development,
+                allocation_metrics: telemetry.bool_or("publish_allocation_metrics", false) || development,
+                node_metrics: telemetry.bool_or("publish_node_metrics", false) || development,
             },
             server,
             client,

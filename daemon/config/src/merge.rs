@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use crate::problem::{DataError, Warning};
-use crate::schema::{APPENDED_LISTS, Key, Kind, REPLACED_BLOCKS, RESETTABLE_BLOCKS, RESETTABLE_FLAGS, Support};
+use crate::schema::{APPENDED_LISTS, Key, Kind, REPLACED_BLOCKS, RESETTABLE_BLOCKS, RESETTABLE_BOOLS, Support};
 use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
-use nomadd_text::nearest;
+use nomadd_text::closest_match;
 
 /// The errors and warnings collected so far.
 #[derive(Debug, Default)]
@@ -18,11 +18,11 @@ pub struct Diagnostics {
 }
 
 /// Checks keys and types. Drops unknown keys with a warning, and converts values such as `"5"` to the expected type.
-pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static [Key], diagnostics: &mut Diagnostics) {
+pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, schema: &'static [Key], diagnostics: &mut Diagnostics) {
     entries.retain(|name, entry| {
         let key_path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        let Some(key) = table.iter().find(|key| key.0 == name) else {
-            let suggestion = nearest(name, table.iter().map(|key| key.0))
+        let Some(key) = schema.iter().find(|key| key.0 == name) else {
+            let suggestion = closest_match(name, schema.iter().map(|key| key.0))
                 .map(|suggestion| format!(" Did you mean {suggestion:?}?"))
                 .unwrap_or_default();
             diagnostics.warnings.push(Warning {
@@ -122,8 +122,8 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diag
             entry.node = Node::Block(flatten(key_path, list, diagnostics));
             convert(key_path, entry, kind, diagnostics);
         }
-        (Kind::Block(table), Node::Block(block)) => check(key_path, block, table, diagnostics),
-        (Kind::Block(table), Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
+        (Kind::Block(schema), Node::Block(block)) => check(key_path, block, schema, diagnostics),
+        (Kind::Block(schema), Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
             // In a repeated block, the later one overrides the earlier.
             let mut merged = BTreeMap::new();
             for item in list.drain(..) {
@@ -131,26 +131,26 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diag
                     overlay(&mut merged, block, &mut diagnostics.warnings);
                 }
             }
-            check(key_path, &mut merged, table, diagnostics);
+            check(key_path, &mut merged, schema, diagnostics);
             entry.node = Node::Block(merged);
         }
-        (Kind::Labeled(table), Node::Block(block)) => {
+        (Kind::Labeled(schema), Node::Block(block)) => {
             for (name, item) in block.iter_mut() {
-                convert(&format!("{key_path}.{name}"), item, Kind::Block(table), diagnostics);
+                convert(&format!("{key_path}.{name}"), item, Kind::Block(schema), diagnostics);
             }
         }
         (Kind::Labeled(_), Node::List(list)) => {
             entry.node = Node::Block(flatten(key_path, list, diagnostics));
             convert(key_path, entry, kind, diagnostics);
         }
-        (Kind::Clusters(table), Node::Block(_) | Node::List(_)) => {
+        (Kind::NamedBlocks(schema), Node::Block(_) | Node::List(_)) => {
             let blocks = match std::mem::replace(&mut entry.node, Node::Null) {
                 Node::List(list) => list,
                 node => vec![Entry { position: entry.position.clone(), node }],
             };
             let mut clusters = BTreeMap::new();
             for mut block in blocks {
-                convert(key_path, &mut block, Kind::Block(table), diagnostics);
+                convert(key_path, &mut block, Kind::Block(schema), diagnostics);
                 let Node::Block(keys) = &block.node else { continue };
                 let name = match keys.get("name").map(|name| &name.node) {
                     Some(Node::Text(name)) if !name.is_empty() => name.clone(),
@@ -185,27 +185,27 @@ fn describe_kind(kind: Kind) -> &'static str {
         Kind::Bool => "true or false",
         Kind::Duration => "a duration such as \"30s\"",
         Kind::TextList => "a list of strings",
-        Kind::Map | Kind::Block(_) | Kind::Labeled(_) | Kind::Clusters(_) => "a block",
+        Kind::Map | Kind::Block(_) | Kind::Labeled(_) | Kind::NamedBlocks(_) => "a block",
         Kind::Any => "any value",
     }
 }
 
 /// Merges the entries of a later file into those of the earlier ones by Nomad's rules, and warns about settings that
 /// the merge discards.
-pub fn overlay(lower: &mut BTreeMap<String, Entry>, upper: BTreeMap<String, Entry>, warnings: &mut Vec<Warning>) {
-    overlay_block(lower, upper, false, warnings);
+pub fn overlay(earlier: &mut BTreeMap<String, Entry>, later: BTreeMap<String, Entry>, warnings: &mut Vec<Warning>) {
+    overlay_block(earlier, later, false, warnings);
 }
 
 /// `resettable` is true in and below the `RESETTABLE_BLOCKS`, where a later file can reset a boolean to `false`.
 fn overlay_block(
-    lower: &mut BTreeMap<String, Entry>,
-    upper: BTreeMap<String, Entry>,
+    earlier: &mut BTreeMap<String, Entry>,
+    later: BTreeMap<String, Entry>,
     resettable: bool,
     warnings: &mut Vec<Warning>,
 ) {
-    for (name, entry) in upper {
-        let Some(existing) = lower.get_mut(&name) else {
-            lower.insert(name, entry);
+    for (name, entry) in later {
+        let Some(existing) = earlier.get_mut(&name) else {
+            earlier.insert(name, entry);
             continue;
         };
         match (&mut existing.node, entry.node) {
@@ -224,7 +224,7 @@ fn overlay_block(
                 *existing = Entry { position: entry.position, node: Node::Block(new) };
             }
             (Node::List(old), Node::List(new)) if APPENDED_LISTS.contains(&name.as_str()) => old.extend(new),
-            (Node::Bool(true), Node::Bool(false)) if !resettable && !RESETTABLE_FLAGS.contains(&name.as_str()) => {
+            (Node::Bool(true), Node::Bool(false)) if !resettable && !RESETTABLE_BOOLS.contains(&name.as_str()) => {
                 let first = &existing.position;
                 let message = format!("{name:?} stays true: a later file cannot reset it; change it at {first}.");
                 warnings.push(Warning { position: entry.position, message });

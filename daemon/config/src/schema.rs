@@ -20,7 +20,7 @@ pub enum Kind {
     /// Labelled blocks.
     Labeled(&'static [Key]),
     /// Blocks identified by their `name` key, which defaults to `default`.
-    Clusters(&'static [Key]),
+    NamedBlocks(&'static [Key]),
 }
 
 /// Whether nomadd implements a key.
@@ -35,11 +35,11 @@ pub enum Support {
 #[derive(Clone, Copy, Debug)]
 pub struct Key(pub &'static str, pub Kind, pub Support);
 
-use Kind::{Any, Block, Bool, Clusters, Duration, Labeled, Map, Number, Text, TextList};
+use Kind::{Any, Block, Bool, Duration, Labeled, Map, NamedBlocks, Number, Text, TextList};
 use Support::{Ignored, Rejected, Supported};
 
 /// The top level.
-pub const AGENT: &[Key] = &[
+pub const AGENT_SCHEMA: &[Key] = &[
     Key("region", Text, Supported),
     Key("datacenter", Text, Supported),
     Key("name", Text, Supported),
@@ -79,8 +79,8 @@ pub const AGENT: &[Key] = &[
     Key("reporting", Any, Ignored),
     Key("keyring", Any, Rejected),
     Key("eventlog", Any, Ignored),
-    Key("consul", Clusters(CONSUL), Supported),
-    Key("vault", Clusters(VAULT), Supported),
+    Key("consul", NamedBlocks(CONSUL), Supported),
+    Key("vault", NamedBlocks(VAULT), Supported),
     Key("discovery", Block(DISCOVERY), Supported),
 ];
 
@@ -470,7 +470,7 @@ pub const REPLACED_BLOCKS: &[&str] = &["config"];
 pub const RESETTABLE_BLOCKS: &[&str] = &["ui", "vault", "consul", "artifact"];
 /// Booleans that a later file can reset to `false`, because they are pointers in Nomad's Go config. All others stay
 /// `true` once set.
-pub const RESETTABLE_FLAGS: &[&str] = &[
+pub const RESETTABLE_BOOLS: &[&str] = &[
     "disable_update_check",
     "no_host_uuid",
     "nomad_service_discovery",

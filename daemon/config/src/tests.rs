@@ -349,7 +349,7 @@ fn differences_list_keys_and_never_values() {
 
 #[test]
 fn docs_list_every_key_with_its_type_and_status() {
-    use crate::schema::{AGENT, Key, Kind, Support};
+    use crate::schema::{AGENT_SCHEMA, Key, Kind, Support};
     fn walk(prefix: &str, keys: &[Key], rows: &mut Vec<String>) {
         for Key(name, kind, support) in keys {
             let type_name = match kind {
@@ -360,7 +360,7 @@ fn docs_list_every_key_with_its_type_and_status() {
                 Kind::TextList => "list of strings",
                 Kind::Map => "map of strings",
                 Kind::Any => "any",
-                Kind::Block(_) | Kind::Clusters(_) => "block",
+                Kind::Block(_) | Kind::NamedBlocks(_) => "block",
                 Kind::Labeled(_) => "named blocks",
             };
             let status = match support {
@@ -369,13 +369,13 @@ fn docs_list_every_key_with_its_type_and_status() {
                 Support::Rejected => "rejected",
             };
             rows.push(format!("| `{prefix}{name}` | {type_name} | {status} |"));
-            if let Kind::Block(inner) | Kind::Labeled(inner) | Kind::Clusters(inner) = kind {
+            if let Kind::Block(inner) | Kind::Labeled(inner) | Kind::NamedBlocks(inner) = kind {
                 walk(&format!("{prefix}{name}."), inner, rows);
             }
         }
     }
     let mut expected = Vec::new();
-    walk("", AGENT, &mut expected);
+    walk("", AGENT_SCHEMA, &mut expected);
     let page = include_str!("../../../docs/configuration.md");
     let mut rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
     for row in &expected {

@@ -61,10 +61,10 @@ pub struct Cache(Arc<Inner>);
 #[derive(Clone, Debug)]
 pub struct Watch {
     key: Arc<DataKey>,
-    receiver: watch::Receiver<Slot>,
+    receiver: watch::Receiver<LatestValue>,
 }
 
-type Slot = Option<Arc<DataValue>>;
+type LatestValue = Option<Arc<DataValue>>;
 
 struct Inner {
     source: Arc<dyn Source>,
@@ -74,7 +74,7 @@ struct Inner {
 
 struct Entry {
     key: Arc<DataKey>,
-    sender: watch::Sender<Slot>,
+    sender: watch::Sender<LatestValue>,
     last_used: Instant,
     /// True until the key is read through `Cache::watch`, as for a template.
     on_demand: bool,
@@ -189,7 +189,7 @@ impl Watch {
 async fn run_subscription(
     source: Arc<dyn Source>,
     key: Arc<DataKey>,
-    sender: watch::Sender<Slot>,
+    sender: watch::Sender<LatestValue>,
     random: RandomSource,
 ) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&random, 1.0);
@@ -206,7 +206,11 @@ async fn run_subscription(
     }
 }
 
-async fn publish_updates(source: &dyn Source, key: &DataKey, sender: &watch::Sender<Slot>) -> Result<(), SourceError> {
+async fn publish_updates(
+    source: &dyn Source,
+    key: &DataKey,
+    sender: &watch::Sender<LatestValue>,
+) -> Result<(), SourceError> {
     let mut updates = source.subscribe(key).await?;
     while let Some(value) = updates.next().await.transpose()? {
         if sender.borrow().as_deref() != Some(&value) {

@@ -117,18 +117,18 @@ impl Api {
             ["v1", "catalog", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select_instances(&value, &query).into_iter();
-                Ok(json_response(&value, &query.filtered(instances.map(view::CatalogService::new))?))
+                Ok(json_response(&value, &query.apply_filter(instances.map(view::CatalogService::new))?))
             }
             ["v1", "health", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select_instances(&value, &query).into_iter();
                 let instances = instances.filter(|entry| !query.passing || entry.state() == CheckState::Passing);
-                Ok(json_response(&value, &query.filtered(instances.map(view::ServiceEntry::new))?))
+                Ok(json_response(&value, &query.apply_filter(instances.map(view::ServiceEntry::new))?))
             }
             ["v1", "health", "checks", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select_instances(&value, &query).into_iter();
-                Ok(json_response(&value, &query.filtered(instances.flat_map(view::Check::for_instance))?))
+                Ok(json_response(&value, &query.apply_filter(instances.flat_map(view::Check::for_instance))?))
             }
             ["v1", "health", "node", name] => self.checks(node_key(name)?, None, &query).await,
             ["v1", "health", "state", state] => self.checks(DataKey::ConsulCatalog, parse_state(state)?, &query).await,
@@ -192,7 +192,7 @@ impl Api {
     async fn nodes(&self, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(DataKey::Nodes, query).await?;
         let nodes = value.nodes.iter().filter(|node| self.node_matches(node, query));
-        Ok(json_response(&value, &query.filtered(nodes.map(view::Node::new))?))
+        Ok(json_response(&value, &query.apply_filter(nodes.map(view::Node::new))?))
     }
 
     async fn node(&self, name: &str, query: &Query) -> Result<ApiResponse, ApiError> {
@@ -202,7 +202,7 @@ impl Api {
             .select_instances(&value, query)
             .into_iter()
             .filter(|entry| node.is_some_and(|node| node.id == entry.node.id));
-        let services = query.filtered(services.map(view::Service::new))?;
+        let services = query.apply_filter(services.map(view::Service::new))?;
         Ok(json_response(&value, &node.map(|node| view::NodeServices::new(node, services))))
     }
 
@@ -235,7 +235,7 @@ impl Api {
             node_checks.chain(self.select_instances(&value, query).into_iter().flat_map(view::Check::for_instance));
         Ok(json_response(
             &value,
-            &query.filtered(checks.filter(|check| state.is_none_or(|state| check.status == state)))?,
+            &query.apply_filter(checks.filter(|check| state.is_none_or(|state| check.status == state)))?,
         ))
     }
 }

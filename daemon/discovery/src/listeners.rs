@@ -118,7 +118,7 @@ impl Listeners {
     }
 
     /// Closes the listeners on these ports until the agent restarts, and returns when the ports are free.
-    pub async fn release(&self, ports: &[u16]) {
+    pub async fn release_ports(&self, ports: &[u16]) {
         let is_affected = |listener: &BoundListener| ports.contains(&listener.address.port());
         let closing: Vec<Tasks> = {
             let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);

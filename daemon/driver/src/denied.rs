@@ -26,10 +26,10 @@ impl DeniedIds {
     }
 
     /// Looks up a user by name or ID, and fails if the user or one of its groups is denied.
-    pub(crate) fn lookup_user(&self, text: &str) -> Result<User, PrepareError> {
-        let user = users::lookup(text).map_err(|error| match error {
-            UserError::UnknownUser(_) => PrepareError::UnknownUser(text.to_owned()),
-            other => PrepareError::User { user: text.to_owned(), reason: nomadd_text::error_chain(&other) },
+    pub(crate) fn lookup_user(&self, name_or_id: &str) -> Result<User, PrepareError> {
+        let user = users::lookup(name_or_id).map_err(|error| match error {
+            UserError::UnknownUser(_) => PrepareError::UnknownUser(name_or_id.to_owned()),
+            other => PrepareError::User { user: name_or_id.to_owned(), reason: nomadd_text::error_chain(&other) },
         })?;
         let denied = |kind, id, key| PrepareError::Denied { driver: self.driver, kind, id, key };
         let in_ranges =

@@ -156,7 +156,7 @@ impl Docker {
                     task_auth: source.task_auth.map(|(user, password)| (user, Secret(password))),
                     file: self.config.auth_file.clone(),
                     helper: self.config.auth_helper.clone(),
-                    soft_fail: source.soft_fail,
+                    soft_fail: source.auth_soft_fail,
                 };
                 let mut registry_access = self.config.registry_access(source.reference.registry());
                 if source.insecure {
@@ -206,14 +206,21 @@ impl Docker {
         let digest = task.image.take().ok_or_else(collected_error)?;
         let image: Image =
             store.image(&digest, &Platform::host()).map_err(|error| host_error(&error))?.ok_or_else(collected_error)?;
-        let id = task.id.cgroup_name();
-        remote::unmount_all(store, &id).map_err(|error| host_error(&error))?;
-        let rootfs = rootfs::create(store, &id, &image, puller.helper(), rootfs::LayerMode::Overlay);
+        let container_id = task.id.cgroup_name();
+        remote::unmount_all(store, &container_id).map_err(|error| host_error(&error))?;
+        let rootfs = rootfs::create(store, &container_id, &image, puller.image_helper(), rootfs::LayerMode::Overlay);
         let rootfs = rootfs.map_err(|error| host_error(&error))?;
         drop(store_lock);
-        let (settings, helper, root) = (&self.config, puller.helper(), rootfs.path.as_path());
-        let spec = spec::SpecInputs { settings, store, helper, config: &config, image: &image.config, root };
-        let process = spec.build(task).inspect_err(|_| self.release_container(&id))?;
+        let (plugin_config, image_helper, root) = (&self.config, puller.image_helper(), rootfs.path.as_path());
+        let spec = spec::SpecInputs {
+            plugin_config,
+            store,
+            image_helper,
+            config: &config,
+            image: &image.config,
+            rootfs: root,
+        };
+        let process = spec.build(task).inspect_err(|_| self.release_container(&container_id))?;
         Ok((process, rootfs.path.parent().unwrap_or(&rootfs.path).to_owned()))
     }
 
@@ -249,13 +256,13 @@ impl Docker {
         self.release_container(&id.cgroup_name());
     }
 
-    fn release_container(&self, id: &str) {
+    fn release_container(&self, container_id: &str) {
         let Ok(puller) = &self.puller else { return };
-        if let Err(error) = remote::unmount_all(puller.store(), id) {
+        if let Err(error) = remote::unmount_all(puller.store(), container_id) {
             // The root file system is kept too, so that the next `remove_orphans` retries.
-            tracing::warn!(%error, id, "cannot unmount a container's volume");
-        } else if let Err(error) = rootfs::release(puller.store(), id) {
-            tracing::warn!(error = error_chain(&error), id, "cannot remove a container's root file system");
+            tracing::warn!(%error, container_id, "cannot unmount a container's volume");
+        } else if let Err(error) = rootfs::release(puller.store(), container_id) {
+            tracing::warn!(error = error_chain(&error), container_id, "cannot remove a container's root file system");
         }
     }
 
@@ -271,16 +278,16 @@ impl Docker {
     }
 
     /// Removes images that have been unused for `image_delay` or exceed the disk limit. Blocks.
-    pub fn collect_expired(&self) {
-        self.collect(self.config.image_delay);
+    pub fn collect_expired_images(&self) {
+        self.collect_images(self.config.image_delay);
     }
 
     /// Removes all unused images, regardless of their age. Blocks.
-    pub fn collect_all(&self) {
-        self.collect(Duration::ZERO);
+    pub fn collect_all_unused_images(&self) {
+        self.collect_images(Duration::ZERO);
     }
 
-    fn collect(&self, delay: Duration) {
+    fn collect_images(&self, delay: Duration) {
         let Ok(puller) = &self.puller else { return };
         let delay = self.config.remove_images.then_some(delay);
         let policy = nomadd_oci::store::GcPolicy { delay, max_bytes: self.config.image_disk_limit };

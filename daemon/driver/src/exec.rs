@@ -38,11 +38,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::testing::context;
+    use crate::testing::test_task_context;
 
     fn prepare(plugin_config: &IsolationConfig, config: Value) -> Result<ProcessSpec, String> {
         let driver = Exec::new(plugin_config).map_err(|error| error.to_string())?;
-        driver.prepare(context(config)).map_err(|error| error.to_string())
+        driver.prepare(test_task_context(config)).map_err(|error| error.to_string())
     }
 
     fn default_spec(config: Value) -> ProcessSpec {
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn non_root_users_get_root_equivalent_capabilities_only_through_allow_caps() {
         let prepare_with = |plugin_config: &IsolationConfig, user: Option<&str>, capability: &str| {
-            let mut task = context(json!({"command": "sh", "cap_add": [capability]}));
+            let mut task = test_task_context(json!({"command": "sh", "cap_add": [capability]}));
             task.user = user.map(str::to_owned);
             Exec::new(plugin_config).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn only_root_can_gain_privileges() {
         let new_privileges_for = |user: &str| {
-            let mut task = context(json!({"command": "sh"}));
+            let mut task = test_task_context(json!({"command": "sh"}));
             task.user = Some(user.to_owned());
             let spec = Exec::new(&IsolationConfig::default()).unwrap().prepare(task).unwrap();
             spec.container.unwrap().new_privileges
@@ -155,7 +155,7 @@ mod tests {
         let container = prepare(&plugin_config, json!({"command": "sh"})).unwrap().container.unwrap();
         let targets: Vec<_> = container.mounts.iter().map(|mount| mount.target.to_str().unwrap()).collect();
         assert_eq!(targets, ["/proc", "/sys", "/sys/fs/cgroup", "/usr/bin", "/alloc", "/etc/resolv.conf"]);
-        let mut task = context(json!({"command": "sh"}));
+        let mut task = test_task_context(json!({"command": "sh"}));
         task.user = Some("daemon".into());
         let error = Exec::new(&plugin_config).unwrap().prepare(task).unwrap_err().to_string();
         assert!(error.contains("uid 1 is disallowed"), "{error}");
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_volume_may_be_mounted_anywhere_below_the_root() {
         let mount_at = |destination: &str| {
-            let mut task = context(json!({"command": "sh"}));
+            let mut task = test_task_context(json!({"command": "sh"}));
             task.volumes = vec![crate::task::TaskVolume {
                 name: "site".into(),
                 source: "/srv".into(),
@@ -191,11 +191,12 @@ mod tests {
         ] {
             let mut config = config;
             config["command"] = json!("sh");
-            let error =
-                isolation::check(&ConfigReader::as_written(NAME, &KEYS, &config).unwrap()).unwrap_err().to_string();
+            let error = isolation::check(&ConfigReader::before_interpolation(NAME, &KEYS, &config).unwrap())
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(reason), "{error}");
         }
         let uninterpolated = json!({"command": "sh", "pid_mode": "${meta.mode}", "work_dir": "${NOMAD_TASK_DIR}"});
-        assert!(isolation::check(&ConfigReader::as_written(NAME, &KEYS, &uninterpolated).unwrap()).is_ok());
+        assert!(isolation::check(&ConfigReader::before_interpolation(NAME, &KEYS, &uninterpolated).unwrap()).is_ok());
     }
 }

@@ -37,7 +37,7 @@ const DEFAULT_USER: &str = "nobody";
 /// Capabilities that let a non-root user read root's files or kill its processes. The host's `/etc` is in every task's
 /// root, and `pid_mode = "host"` exposes the whole host through `/proc`. Non-root users get these only if `allow_caps`
 /// lists them.
-const ROOT_EQUIVALENT: &[&str] = &[
+const ROOT_EQUIVALENT_CAPS: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_FOWNER",
@@ -72,12 +72,12 @@ pub struct IsolationConfig {
 #[derive(Debug)]
 pub(crate) struct Isolation {
     driver: &'static str,
-    pivot: RootSwitch,
+    root_switch: RootSwitch,
     pid: IsolationMode,
     ipc: IsolationMode,
     allowed_caps: BTreeSet<&'static str>,
     /// The capabilities of `allowed_caps` that only root may have.
-    root_only: &'static [&'static str],
+    root_only_caps: &'static [&'static str],
     denied_ids: DeniedIds,
     chroot_dirs: Vec<(PathBuf, PathBuf)>,
 }
@@ -129,11 +129,11 @@ impl Isolation {
         }
         Ok(Self {
             driver,
-            pivot: if *no_pivot_root { RootSwitch::Chroot } else { RootSwitch::PivotRoot },
+            root_switch: if *no_pivot_root { RootSwitch::Chroot } else { RootSwitch::PivotRoot },
             pid: mode("default_pid_mode", default_pid_mode)?,
             ipc: mode("default_ipc_mode", default_ipc_mode)?,
             allowed_caps,
-            root_only: if allow_caps.is_none() { ROOT_EQUIVALENT } else { &[] },
+            root_only_caps: if allow_caps.is_none() { ROOT_EQUIVALENT_CAPS } else { &[] },
             denied_ids: DeniedIds::new(driver, denied_host_uids, denied_host_gids)?,
             chroot_dirs: entries,
         })
@@ -220,7 +220,7 @@ impl Isolation {
         let is_dynamic = config.is_true("dynamic_user");
         container.user = ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups, is_dynamic };
         container.search_dirs = vec!["/local".into(), "/".into()];
-        container.root_switch = self.pivot;
+        container.root_switch = self.root_switch;
         // A root task of the same job may have left a setuid binary in a volume or in a sticky `/local`.
         if user.uid != 0 || config.is_true("no_new_privileges") {
             container.new_privileges = NewPrivileges::Deny;
@@ -248,7 +248,7 @@ impl Isolation {
             oom_score_adj: 0,
             rlimits,
             umask: 0o022,
-            network: None,
+            network_namespace: None,
             state_directory,
             kill_signal,
             kill_timeout,
@@ -278,7 +278,7 @@ impl Isolation {
     ) -> Result<(BTreeSet<String>, BTreeSet<String>), PrepareError> {
         let (mut added, dropped) = (read_capabilities(config, "cap_add")?, read_capabilities(config, "cap_drop")?);
         let mut allowed = self.allowed_caps.clone();
-        allowed.retain(|name| uid == 0 || !self.root_only.contains(name));
+        allowed.retain(|name| uid == 0 || !self.root_only_caps.contains(name));
         if config.strings("cap_add").iter().any(|name| is_all(name)) {
             added = allowed.clone();
         }

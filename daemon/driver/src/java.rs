@@ -128,11 +128,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::testing::context;
+    use crate::testing::test_task_context;
 
     fn argv(config: Value) -> Result<Vec<String>, String> {
         let driver = Java { isolation: Isolation::new(NAME, &IsolationConfig::default()).unwrap(), version: None };
-        let spec = driver.prepare(context(config)).map_err(|error| error.to_string())?;
+        let spec = driver.prepare(test_task_context(config)).map_err(|error| error.to_string())?;
         Ok(spec.argv.iter().map(|argument| argument.to_string_lossy().into_owned()).collect())
     }
 

@@ -197,7 +197,7 @@ impl MockSpec {
             return;
         }
         let (log, stream, text) = (self.log.clone(), output.stream, output.text.clone());
-        let written = runtime.pool.run(move || {
+        let written = runtime.blocking_pool.run(move || {
             let rotation = Rotation { max_files: log.max_files, max_file_size: log.max_file_size_bytes };
             // Reopened for each write, so that thousands of tasks do not hold thousands of descriptors.
             if let Ok(mut writer) = Writer::open(&log.directory, &log.task, stream, rotation) {

@@ -119,7 +119,7 @@ impl Qemu {
             mounts: Vec::new(),
             log,
             limits: Limits { memory_max_bytes: Some(memory_max), ..limits },
-            network: None,
+            network_namespace: None,
             cgroup_override: None,
             oom_score_adj: 0,
             rlimits: Vec::new(),
@@ -235,20 +235,20 @@ fn arguments(
     limits: &Limits,
     port: impl Fn(&str) -> Option<u16>,
 ) -> Result<Vec<OsString>, ConfigError> {
-    let Hardware { accelerator, machine, interface } = check(config)?;
+    let Hardware { accelerator, machine_type, drive_interface } = check(config)?;
     // QEMU escapes a comma by doubling it.
     let image = image.to_string_lossy().replace(',', ",,");
     let memory = limits.memory_bytes.unwrap_or(512 << 20) >> 20;
     let mut args: Vec<String> = vec![
         "-machine".into(),
-        format!("type={machine},accel={accelerator}"),
+        format!("type={machine_type},accel={accelerator}"),
         "-name".into(),
         // The emulator would read the text before an equals sign as an option name.
         name.replace(',', ",,").replace('=', "_"),
         "-m".into(),
         format!("{memory}M"),
         "-drive".into(),
-        format!("file={image}{format},if={interface}"),
+        format!("file={image}{format},if={drive_interface}"),
         "-nographic".into(),
     ];
     if config.is_true("graceful_shutdown") {
@@ -298,7 +298,7 @@ fn virtfs_argument(volume: TaskVolume) -> Result<OsString, PrepareError> {
 }
 
 /// Wraps a handle so that a stop first requests a graceful guest shutdown, if the task enables one.
-pub fn wrap(handle: Handle, task_directory: &Path) -> Handle {
+pub fn wrap_vm(handle: Handle, task_directory: &Path) -> Handle {
     Handle::new(powerdown::VmProcess::new(handle, task_directory.to_owned()))
 }
 
@@ -313,7 +313,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::testing::context;
+    use crate::testing::test_task_context;
 
     fn prepare(plugin_config: QemuConfig, config: Value) -> Result<Vec<String>, String> {
         prepare_in_netns(None, plugin_config, config)
@@ -328,7 +328,7 @@ mod tests {
         // The test context's task directory is /usr, and any file in it will do as an image.
         let mut merged = serde_json::Map::from_iter([("image_path".to_owned(), json!("bin/env"))]);
         merged.extend(config);
-        let mut task = context(Value::Object(merged));
+        let mut task = test_task_context(Value::Object(merged));
         task.env.insert("NOMAD_HOST_ADDR_ssh-in".into(), "10.0.0.1:22000".into());
         task.env.insert("NOMAD_ALLOC_PORT_ssh-in".into(), "2200".into());
         task.network.namespace = namespace.map(Into::into);
@@ -404,7 +404,7 @@ mod tests {
         if should_skip() {
             return;
         }
-        let mut task = context(json!({"image_path": "bin/env"}));
+        let mut task = test_task_context(json!({"image_path": "bin/env"}));
         task.env.extend(["LD_PRELOAD", "NOMAD_ALLOC_ID"].map(|name| (name.to_owned(), "x".to_owned())));
         let driver = Qemu { config: QemuConfig::default(), is_installed: true };
         let names: Vec<String> = driver.prepare(task).unwrap().env.into_keys().collect();

@@ -114,7 +114,7 @@ impl RawExec {
             oom_score_adj,
             rlimits,
             umask: 0o022,
-            network: None,
+            network_namespace: None,
             state_directory,
             kill_signal,
             kill_timeout,
@@ -126,8 +126,8 @@ impl RawExec {
         if user.is_none() && self.denied_ids.is_empty() {
             return Ok(None);
         }
-        let text = user.map_or_else(agent_uid, str::to_owned);
-        self.denied_ids.lookup_user(&text).map(Some)
+        let name_or_id = user.map_or_else(agent_uid, str::to_owned);
+        self.denied_ids.lookup_user(&name_or_id).map(Some)
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::testing::context;
+    use crate::testing::test_task_context;
 
     fn driver(customize: impl Fn(&mut RawExecConfig)) -> RawExec {
         let mut config = RawExecConfig { enabled: true, ..RawExecConfig::default() };
@@ -200,7 +200,7 @@ mod tests {
     }
 
     fn prepare(config: Value) -> Result<ProcessSpec, String> {
-        driver(|_| ()).prepare(context(config)).map_err(|error| error.to_string())
+        driver(|_| ()).prepare(test_task_context(config)).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn volumes_need_an_existing_host_directory_or_a_relative_destination() {
         let mount = |destination: &str| {
-            let mut task = context(json!({"command": "sh"}));
+            let mut task = test_task_context(json!({"command": "sh"}));
             task.volumes = vec![TaskVolume {
                 name: "v".into(),
                 source: "/srv".into(),
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn denied_variables_are_not_passed() {
         let driver = driver(|config| config.denied_envvars = vec!["AWS_*".into()]);
-        let spec = driver.prepare(context(json!({"command": "sh", "denied_envvars": ["A"]}))).unwrap();
+        let spec = driver.prepare(test_task_context(json!({"command": "sh", "denied_envvars": ["A"]}))).unwrap();
         assert_eq!(spec.env.keys().collect::<Vec<_>>(), ["PATH"]);
         for (pattern, name, is_match) in
             [("*", "x", true), ("a*c*", "abcd", true), ("a*d", "abc", false), ("a", "ab", false)]
@@ -268,7 +268,7 @@ mod tests {
         let deny = |uids: &str, gids: &str, user: Option<&str>| {
             let driver =
                 driver(|config| (config.denied_host_uids, config.denied_host_gids) = (uids.into(), gids.into()));
-            let mut task = context(json!({"command": "sh"}));
+            let mut task = test_task_context(json!({"command": "sh"}));
             task.user = user.map(str::to_owned);
             driver.prepare(task).map(drop).map_err(|error| error.to_string())
         };

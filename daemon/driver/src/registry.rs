@@ -125,7 +125,7 @@ impl LaunchSpec {
             Self::Process(spec) => supervisor.start(*spec).await,
             Self::VirtualMachine(spec) => {
                 let directory = spec.working_directory.clone();
-                Ok(qemu::wrap(supervisor.start(*spec).await?, &directory))
+                Ok(qemu::wrap_vm(supervisor.start(*spec).await?, &directory))
             }
             Self::Container(spec, container_directory) => {
                 Ok(docker::wrap_container(supervisor.start(*spec).await?, container_directory))
@@ -320,7 +320,7 @@ impl Registry {
     /// Wraps the handle of a task that was found running after an agent restart, as its driver did at the start.
     pub fn recover_task(&self, driver: &str, id: &TaskHandleId, handle: Handle, task_directory: &Path) -> Handle {
         match driver {
-            qemu::NAME => qemu::wrap(handle, task_directory),
+            qemu::NAME => qemu::wrap_vm(handle, task_directory),
             name if docker::DRIVER_NAMES.contains(&name) => self.docker.recover_task(id, handle),
             _ => handle,
         }
@@ -412,12 +412,12 @@ impl Registry {
 
     /// Removes images that have been unused for `image_delay`. Blocks, possibly for minutes.
     pub fn collect_old_images(&self) {
-        self.docker.collect_expired();
+        self.docker.collect_expired_images();
     }
 
     /// Removes all unused images. Blocks.
     pub fn collect_garbage(&self) {
-        self.docker.collect_all();
+        self.docker.collect_all_unused_images();
     }
 
     /// Returns warnings about the values of a task's configuration that this node caps or ignores.

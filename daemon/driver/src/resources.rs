@@ -118,9 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn registration_skips_values_that_need_interpolation() {
-        let check =
-            |config: &Value| ResourceOptions::read(&ConfigReader::as_written("d", &KEYS, config).unwrap()).map(drop);
+    fn job_registration_skips_values_that_need_interpolation() {
+        let check = |config: &Value| {
+            ResourceOptions::read(&ConfigReader::before_interpolation("d", &KEYS, config).unwrap()).map(drop)
+        };
         let uninterpolated = json!({"nice": "${meta.nice}", "ulimit": {"nofile": "${meta.files}"},
             "io_read_iops_max": {"${meta.disk}": "5", "/srv": "${meta.most}"}});
         assert_eq!(check(&uninterpolated), Ok(()));

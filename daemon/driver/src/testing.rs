@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::task::{KillSignalOrigin, TaskContext, TaskNetwork};
 
-pub fn context(config: Value) -> TaskContext {
+pub fn test_task_context(config: Value) -> TaskContext {
     TaskContext {
         id: TaskHandleId::new("a", "web"),
         labels: Labels::default(),

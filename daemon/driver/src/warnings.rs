@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::context;
+    use crate::testing::test_task_context;
 
     #[test]
     fn capped_or_ignored_values_cause_a_warning() {
@@ -91,11 +91,11 @@ mod tests {
             ("docker", json!({"image": "x", "network_mode": "bridge"}), "uses the host's network"),
             ("exec", json!({"command": "x", "no_new_privileges": false}), "always on"),
         ] {
-            let mut task = context(config);
+            let mut task = test_task_context(config);
             task.limits.memory_bytes = Some(64 << 20);
             let warnings = for_task(driver, &task, 100);
             assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{warnings:?}");
         }
-        assert!(for_task("docker", &context(json!({"image": "x", "pids_limit": 5})), 100).is_empty());
+        assert!(for_task("docker", &test_task_context(json!({"image": "x", "pids_limit": 5})), 100).is_empty());
     }
 }

@@ -48,10 +48,10 @@ pub(super) fn evaluate_expression(
     parsed: &Expression,
     object: &Value,
     bindings: &Bindings<'_>,
-    steps: &Cell<usize>,
+    remaining_steps: &Cell<usize>,
 ) -> Result<bool, FilterError> {
-    consume_steps(steps, 1)?;
-    let evaluate_part = |part: &Expression| evaluate_expression(part, object, bindings, steps);
+    consume_steps(remaining_steps, 1)?;
+    let evaluate_part = |part: &Expression| evaluate_expression(part, object, bindings, remaining_steps);
     match parsed {
         Expression::And(left, right) => Ok(evaluate_part(left)? && evaluate_part(right)?),
         Expression::Or(left, right) => Ok(evaluate_part(left)? || evaluate_part(right)?),
@@ -71,7 +71,7 @@ pub(super) fn evaluate_expression(
                 None | Some(Value::Null) => Vec::new(),
                 Some(other) => return Err(type_mismatch("any and all", selector, other)),
             };
-            consume_steps(steps, pairs.len())?;
+            consume_steps(remaining_steps, pairs.len())?;
             let is_map = matches!(found, Some(Value::Object(_)));
             for (key, item) in pairs {
                 let mut inner_bindings = bindings.to_vec();
@@ -86,7 +86,7 @@ pub(super) fn evaluate_expression(
                     }
                     _ => {}
                 }
-                if evaluate_expression(inner, object, &inner_bindings, steps)? != *all {
+                if evaluate_expression(inner, object, &inner_bindings, remaining_steps)? != *all {
                     return Ok(!*all);
                 }
             }
@@ -95,8 +95,8 @@ pub(super) fn evaluate_expression(
     }
 }
 
-fn consume_steps(steps: &Cell<usize>, count: usize) -> Result<(), FilterError> {
-    steps.set(steps.get().checked_sub(count).ok_or(FilterError::TooManySteps)?);
+fn consume_steps(remaining_steps: &Cell<usize>, count: usize) -> Result<(), FilterError> {
+    remaining_steps.set(remaining_steps.get().checked_sub(count).ok_or(FilterError::TooManySteps)?);
     Ok(())
 }
 
@@ -105,12 +105,12 @@ fn select<'a>(
     object: &'a Value,
     bindings: &'a Bindings<'_>,
 ) -> Result<Option<&'a Value>, FilterError> {
-    let (mut value, mut in_map, skip) =
+    let (mut value, mut in_map, bound_parts) =
         match bindings.iter().rev().find(|(name, _)| selector.first().is_some_and(|s| s == name)) {
             Some((_, value)) => (value.as_ref(), false, 1),
             None => (object, false, 0),
         };
-    for (part, name) in selector.iter().enumerate().skip(skip) {
+    for (part_index, name) in selector.iter().enumerate().skip(bound_parts) {
         let next = match value {
             Value::Object(fields) => fields.get(name).or_else(|| {
                 fields.iter().find(|(key, _)| !in_map && key.eq_ignore_ascii_case(name)).map(|(_, field)| field)
@@ -124,15 +124,17 @@ fn select<'a>(
                 value = next;
             }
             None if in_map || value.is_null() || value.is_array() => return Ok(None),
-            None if part > skip && MAP_FIELDS.contains(&selector[part - 1].as_str()) => return Ok(None),
+            None if part_index > bound_parts && MAP_FIELDS.contains(&selector[part_index - 1].as_str()) => {
+                return Ok(None);
+            }
             None => {
                 let hint = match value {
-                    Value::Object(fields) => nomadd_text::nearest(name, fields.keys().map(String::as_str)),
+                    Value::Object(fields) => nomadd_text::closest_match(name, fields.keys().map(String::as_str)),
                     _ => None,
                 };
                 return Err(FilterError::UnknownField {
                     path: selector.join("/"),
-                    part,
+                    part: part_index,
                     name: name.clone(),
                     hint: hint.map(|suggestion| format!("; did you mean {suggestion:?}?")).unwrap_or_default(),
                 });

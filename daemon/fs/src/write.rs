@@ -58,9 +58,10 @@ fn parent_directory(path: &Path) -> &Path {
 
 /// Never opens an existing file: it could be a symlink, or readable by others.
 fn create_temporary(directory: &Path) -> io::Result<(PathBuf, File)> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
+    static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
     loop {
-        let path = directory.join(format!(".{}-{}.tmp", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
+        let path =
+            directory.join(format!(".{}-{}.tmp", std::process::id(), NEXT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed)));
         match File::options().write(true).create_new(true).mode(0o600).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             opened => return opened.map(|file| (path, file)),

@@ -39,9 +39,9 @@ fn joined_pair() -> (Core, Core) {
 pub fn check_packet(datagram: &[u8]) -> bool {
     let Ok(packet) = seal::open(None, DATAGRAM_AAD, datagram) else { return false };
     let (mut member, _) = joined_pair();
-    let before = member.dropped();
+    let before = member.dropped_packets();
     member.handle_packet(time_at(1), &packet);
-    let after = member.dropped();
+    let after = member.dropped_packets();
     for seconds in 2..6 {
         member.tick(time_at(seconds));
         drop(member.take_actions());

@@ -44,7 +44,14 @@ pub(crate) fn headers() -> Vec<Header<Identity>> {
 
 fn entry(state: State) -> Entry {
     let tags = [("role".into(), "nomad".into())].into();
-    Entry { identity: identity("a.global", "10.0.0.1:4648"), incarnation: 3, state, since: 5, version: (7, 2), tags }
+    Entry {
+        identity: identity("a.global", "10.0.0.1:4648"),
+        incarnation: 3,
+        state,
+        state_since: 5,
+        tags_version: (7, 2),
+        tags,
+    }
 }
 
 fn check_decoded<T: Serialize + DeserializeOwned + PartialEq + Debug>(

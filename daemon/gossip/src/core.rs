@@ -29,14 +29,14 @@ use self::broadcast::Inbox;
 pub use self::exchange::{ExchangeOutcome, ExchangeReason};
 pub use self::lifecycle::check_tags;
 use self::replay::{ReplayError, ReplayFilter};
-use self::table::{Record, Table};
+use self::table::{MemberRecord, MemberTable};
 use self::timers::{TimerKind, Timers};
 use crate::codec::Codec;
 use crate::config::Timing;
 use crate::identity::Identity;
 use crate::member::{DroppedPackets, Status};
 use crate::seal;
-use crate::wire::{NameConflict, Request, Version, decode, encode};
+use crate::wire::{NameConflict, Request, TagsVersion, decode, encode};
 
 /// The maximum datagram size, small enough to avoid fragmentation.
 pub const MAX_PACKET_BYTES: usize = 1400;
@@ -102,17 +102,17 @@ pub struct Core {
     foca: Foca<Identity, Codec, SmallRng, Inbox>,
     foca_config: foca::Config,
     codec: Codec,
-    inbox: Inbox,
+    announcement_inbox: Inbox,
     /// Tags that arrived before foca reported their member.
-    early_tags: BTreeMap<SharedStr, (Version, BTreeMap<SharedStr, SharedStr>)>,
+    early_tags: BTreeMap<SharedStr, (TagsVersion, BTreeMap<SharedStr, SharedStr>)>,
     identity: Identity,
     leave_state: LeaveState,
-    table: Table,
+    table: MemberTable,
     timers: Timers,
     /// The down member at each address, and when foca should forget it. With one entry per address, forged packets
     /// cannot make this larger than foca's own list.
     down_members: BTreeMap<SocketAddr, (Duration, Identity)>,
-    replay: ReplayFilter,
+    replay_filter: ReplayFilter,
     timing: Timing,
     /// The wall time at which `Now::monotonic` was zero, by the clock as it was at startup.
     wall_clock_origin: Time,
@@ -133,26 +133,26 @@ impl Core {
     /// Creates a member that knows no others. `seed` determines its random choices.
     pub fn new(identity: Identity, tags: BTreeMap<SharedStr, SharedStr>, timing: Timing, seed: u64, now: Now) -> Self {
         let codec = Codec::default();
-        let inbox = Inbox::new(timing.max_members);
+        let announcement_inbox = Inbox::new(timing.max_members);
         let foca_config = foca_config(&timing, 1);
         let foca = Foca::with_custom_broadcast(
             identity.clone(),
             foca_config.clone(),
             SmallRng::seed_from_u64(seed),
             codec.clone(),
-            inbox.clone(),
+            announcement_inbox.clone(),
         );
         let mut core = Self {
             foca,
             foca_config,
             codec,
-            inbox,
+            announcement_inbox,
             early_tags: BTreeMap::new(),
             leave_state: LeaveState::Running,
-            table: Table::default(),
+            table: MemberTable::default(),
             timers: Timers::default(),
             down_members: BTreeMap::new(),
-            replay: ReplayFilter::new(timing.max_members.saturating_mul(2)),
+            replay_filter: ReplayFilter::new(timing.max_members.saturating_mul(2)),
             wall_clock_origin: Time(now.wall.0.saturating_sub(nanos(now.monotonic))),
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             sequence: 0,
@@ -165,12 +165,12 @@ impl Core {
             identity: identity.clone(),
             timing,
         };
-        let version = (identity.generation, 0);
-        core.table.insert(Record {
+        let tags_version = (identity.generation, 0);
+        core.table.insert(MemberRecord {
             identity,
             status: Status::Alive,
-            since: now.wall,
-            version,
+            status_since: now.wall,
+            tags_version,
             tags,
             force_leave: None,
         });
@@ -189,11 +189,11 @@ impl Core {
         &self.identity
     }
     /// The member list.
-    pub fn table(&self) -> &Table {
+    pub fn table(&self) -> &MemberTable {
         &self.table
     }
     /// The packets dropped by the core. The caller counts decryption failures.
-    pub fn dropped(&self) -> DroppedPackets {
+    pub fn dropped_packets(&self) -> DroppedPackets {
         self.dropped
     }
     /// The number of suspicions raised by this member.
@@ -277,7 +277,7 @@ impl Core {
             self.dropped.stale += 1;
             return;
         }
-        match self.replay.check(&sender, sequence) {
+        match self.replay_filter.check(&sender, sequence) {
             Err(ReplayError::Replayed) => {
                 self.dropped.replayed += 1;
                 return;
@@ -342,7 +342,7 @@ impl Core {
         for notification in notifications {
             self.on_notification(now, notification);
         }
-        for announcement in self.inbox.take() {
+        for announcement in self.announcement_inbox.take() {
             self.on_announcement(now, announcement);
         }
         self.scale_to_pool_size();

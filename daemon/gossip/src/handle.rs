@@ -147,8 +147,11 @@ impl Gossip {
                 let directory_error = |source| StartError::Directory { directory: directory.clone(), source };
                 let path = directory.clone();
                 let load_state = move || Ok((persist::next_generation(&path, wall_ms)?, persist::load_peers(&path)));
-                let result: std::io::Result<_> =
-                    runtime.pool.run(load_state).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+                let result: std::io::Result<_> = runtime
+                    .blocking_pool
+                    .run(load_state)
+                    .await
+                    .unwrap_or_else(|error| Err(std::io::Error::other(error)));
                 result.map_err(directory_error)?
             }
         };
@@ -216,7 +219,7 @@ impl Gossip {
     }
 
     /// Whether datagrams pass in both directions between this member and the one at `address`.
-    pub(crate) async fn echo(&self, address: SocketAddr) -> bool {
+    pub(crate) async fn is_reachable_over_udp(&self, address: SocketAddr) -> bool {
         let mut replied = false;
         for _ in 0..ECHO_ATTEMPTS {
             self.0.with_core(move |core, _| core.send_echo(address)).await;
@@ -286,7 +289,7 @@ impl Gossip {
         let _ = timeout(shared.timing.leave_timeout, join_all(requests)).await;
         if let Some(directory) = shared.directory.clone() {
             let _guard = shared.persist_lock.lock().await;
-            let cleared = shared.runtime.pool.run(move || persist::persist_peers(&directory, &[])).await;
+            let cleared = shared.runtime.blocking_pool.run(move || persist::persist_peers(&directory, &[])).await;
             if !matches!(cleared, Ok(Ok(()))) {
                 tracing::warn!("cannot clear the stored list of gossip peers");
             }

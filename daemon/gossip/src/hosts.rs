@@ -23,7 +23,7 @@ use nomadd_runtime::{Runtime, TaskKind};
 pub(crate) use self::locate::{LOCATE_MAGIC, respond as respond_to_locate};
 pub use self::locate::{LocateResponse, locate};
 pub use self::messages::{
-    Credentials, Observation, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessReport, WitnessRequest,
+    NodeCredentials, Observation, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessReport, WitnessRequest,
 };
 pub use self::record::ServerRecord;
 pub use self::traffic::idle_bytes_per_second;
@@ -179,7 +179,7 @@ impl HostGossipPool {
     }
 
     /// Starts the pool or changes its keys. Switching encryption on or off restarts it.
-    pub async fn apply(&self, mut credentials: PoolCredentials) -> Result<(), PoolError> {
+    pub async fn apply_credentials(&self, mut credentials: PoolCredentials) -> Result<(), PoolError> {
         let _guard = self.0.apply_lock.lock().await;
         let keys = credentials.keys.iter().map(|key| GossipKey::from_base64(&key.0)).collect::<Result<Vec<_>, _>>();
         let keys = keys.map_err(KeyringError::from)?;
@@ -219,7 +219,7 @@ impl HostGossipPool {
         let alive = gossip.members_where(|member| member.status == Status::Alive && seeds.contains(&member.address));
         let is_new = |seed: &&SocketAddr| alive.iter().all(|member| member.address != **seed);
         let new: Vec<SocketAddr> = seeds.iter().filter(is_new).copied().collect();
-        let replies = join_all(new.iter().map(|seed| gossip.echo(*seed))).await;
+        let replies = join_all(new.iter().map(|seed| gossip.is_reachable_over_udp(*seed))).await;
         let mut joined = alive.iter().any(|member| member.address != self.0.advertise);
         for (seed, _) in new.iter().zip(replies).filter(|(_, replied)| *replied) {
             // The first join usually discovers the other seeds.
@@ -283,7 +283,7 @@ impl HostGossipPool {
             bind: *advertise,
             advertise: *advertise,
             tags,
-            keyring: if keys.is_empty() { None } else { Some(Keyring::managed(keys)?) },
+            keyring: if keys.is_empty() { None } else { Some(Keyring::managed_by_servers(keys)?) },
             directory: None,
             timing: timing.clone(),
             runtime: runtime.clone(),

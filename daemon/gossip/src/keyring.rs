@@ -22,7 +22,7 @@ pub struct Keyring(Arc<Inner>);
 struct Inner {
     file: Option<PathBuf>,
     /// Whether the keys change only through `replace`. Keyring commands from members are then rejected.
-    managed: bool,
+    managed_by_servers: bool,
     /// Serializes changes while the file is written.
     update_lock: Mutex<()>,
     ciphers: RwLock<Vec<Arc<Cipher>>>,
@@ -70,10 +70,10 @@ impl Keyring {
     }
 
     /// A keyring for the host pool (the gossip pool of all agents), whose keys the servers distribute.
-    pub(crate) fn managed(keys: Vec<GossipKey>) -> Result<Self, KeyringError> {
+    pub(crate) fn managed_by_servers(keys: Vec<GossipKey>) -> Result<Self, KeyringError> {
         let keyring = Self(Arc::new(Inner {
             file: None,
-            managed: true,
+            managed_by_servers: true,
             update_lock: Mutex::default(),
             ciphers: RwLock::default(),
         }));
@@ -81,8 +81,8 @@ impl Keyring {
         Ok(keyring)
     }
 
-    pub(crate) fn is_managed(&self) -> bool {
-        self.0.managed
+    pub(crate) fn is_managed_by_servers(&self) -> bool {
+        self.0.managed_by_servers
     }
 
     /// Replaces all keys; the first one becomes the primary key.
@@ -95,7 +95,12 @@ impl Keyring {
     }
 
     fn from_ciphers(file: Option<PathBuf>, ciphers: Vec<Arc<Cipher>>) -> Self {
-        Self(Arc::new(Inner { file, managed: false, update_lock: Mutex::default(), ciphers: RwLock::new(ciphers) }))
+        Self(Arc::new(Inner {
+            file,
+            managed_by_servers: false,
+            update_lock: Mutex::default(),
+            ciphers: RwLock::new(ciphers),
+        }))
     }
 
     /// Every key, the primary one first.

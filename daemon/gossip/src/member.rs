@@ -108,7 +108,7 @@ pub struct KeyringReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DroppedPackets {
     /// Not of this protocol or version.
-    pub foreign: u64,
+    pub unknown_protocol: u64,
     /// Encrypted with an unknown key, or modified in transit.
     pub wrong_key: u64,
     /// Unencrypted, although this agent has a key.
@@ -132,7 +132,7 @@ pub struct DroppedPackets {
 impl DroppedPackets {
     /// The sum of all reasons.
     pub const fn total(&self) -> u64 {
-        self.foreign
+        self.unknown_protocol
             + self.wrong_key
             + self.unencrypted
             + self.encrypted

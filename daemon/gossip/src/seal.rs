@@ -11,7 +11,7 @@ use crate::keyring::Keyring;
 /// The first byte of an unencrypted packet.
 pub const UNENCRYPTED: u8 = 0xd1;
 /// The first byte of an encrypted packet.
-pub const SEALED: u8 = 0xd2;
+pub const ENCRYPTED: u8 = 0xd2;
 /// The first byte of a rejection, which is never encrypted (TCP only).
 pub const REJECTION: u8 = 0xd3;
 
@@ -28,7 +28,7 @@ pub const DATAGRAM_AAD: &[u8] = b"datagram";
 pub enum DecryptError {
     /// Another protocol or version.
     #[error("it uses an unknown protocol")]
-    Foreign,
+    UnknownProtocol,
     /// No key matches, or the packet was modified in transit.
     #[error("no key in the keyring decrypts it")]
     WrongKey,
@@ -53,7 +53,7 @@ pub fn seal(keyring: Option<&Keyring>, aad: &[u8], bytes: &[u8]) -> Option<Vec<u
     let mut nonce = [0; NONCE_LEN];
     crate::key::fill_random(&mut nonce).ok()?;
     let mut packet = Vec::with_capacity(ENCRYPTION_OVERHEAD + bytes.len());
-    packet.push(SEALED);
+    packet.push(ENCRYPTED);
     packet.extend_from_slice(&cipher.id);
     packet.extend_from_slice(&nonce);
     packet.extend_from_slice(bytes);
@@ -69,18 +69,18 @@ pub fn open(keyring: Option<&Keyring>, aad: &[u8], packet: &[u8]) -> Result<Vec<
     match (packet.split_first(), keyring) {
         (Some((&UNENCRYPTED, bytes)), None) => Ok(bytes.to_vec()),
         (Some((&UNENCRYPTED, _)), Some(_)) => Err(DecryptError::Unencrypted),
-        (Some((&SEALED, _)), None) => Err(DecryptError::Encrypted),
-        (Some((&SEALED, rest)), Some(keyring)) => {
-            let (id, rest) = rest.split_first_chunk::<4>().ok_or(DecryptError::Foreign)?;
-            let (nonce, body) = rest.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError::Foreign)?;
+        (Some((&ENCRYPTED, _)), None) => Err(DecryptError::Encrypted),
+        (Some((&ENCRYPTED, rest)), Some(keyring)) => {
+            let (id, rest) = rest.split_first_chunk::<4>().ok_or(DecryptError::UnknownProtocol)?;
+            let (nonce, body) = rest.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError::UnknownProtocol)?;
             if body.len() < TAG_LEN {
-                return Err(DecryptError::Foreign);
+                return Err(DecryptError::UnknownProtocol);
             }
             // Two keys may share a short id, so try each.
             let ciphers = keyring.ciphers_with_id(id);
             ciphers.iter().find_map(|cipher| try_open(cipher, *nonce, aad, body)).ok_or(DecryptError::WrongKey)
         }
-        _ => Err(DecryptError::Foreign),
+        _ => Err(DecryptError::UnknownProtocol),
     }
 }
 
@@ -98,11 +98,11 @@ mod tests {
     use crate::key::generate_key;
 
     fn keyring_with(keys: &[&str]) -> Keyring {
-        let ring = Keyring::in_memory(keys[0]).unwrap();
+        let keyring = Keyring::in_memory(keys[0]).unwrap();
         for key in &keys[1..] {
-            ring.add_for_test(key);
+            keyring.add_for_test(key);
         }
-        ring
+        keyring
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(open(None, DATAGRAM_AAD, &packet).unwrap(), b"hello");
         let keyring = keyring_with(&[&generate_key().unwrap()]);
         assert_eq!(open(Some(&keyring), DATAGRAM_AAD, &packet), Err(DecryptError::Unencrypted));
-        assert_eq!(open(None, DATAGRAM_AAD, b"GET / HTTP/1.1"), Err(DecryptError::Foreign));
-        assert_eq!(open(None, DATAGRAM_AAD, b""), Err(DecryptError::Foreign));
+        assert_eq!(open(None, DATAGRAM_AAD, b"GET / HTTP/1.1"), Err(DecryptError::UnknownProtocol));
+        assert_eq!(open(None, DATAGRAM_AAD, b""), Err(DecryptError::UnknownProtocol));
     }
 }

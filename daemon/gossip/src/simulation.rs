@@ -62,7 +62,7 @@ struct Simulation {
     /// The members that any host saw as failed, with the time.
     failures: Vec<(Duration, usize, String)>,
     seen_revisions: Vec<u64>,
-    conflicts: Vec<(usize, SocketAddr)>,
+    name_conflicts: Vec<(usize, SocketAddr)>,
 }
 
 fn address(host: usize) -> SocketAddr {
@@ -91,7 +91,7 @@ impl Simulation {
             recorded: None,
             failures: Vec::new(),
             seen_revisions: Vec::new(),
-            conflicts: Vec::new(),
+            name_conflicts: Vec::new(),
         }
     }
 
@@ -286,7 +286,7 @@ impl Simulation {
                     ExchangeOutcome::FollowUp(request) if request_count < 4 => {
                         self.send_request(to, from, reason, request, request_count + 1)
                     }
-                    ExchangeOutcome::Conflict { holder } => self.conflicts.push((to, holder)),
+                    ExchangeOutcome::Conflict { holder } => self.name_conflicts.push((to, holder)),
                     _ => {}
                 }
             }

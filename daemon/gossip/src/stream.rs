@@ -73,51 +73,52 @@ enum Side {
 pub struct Session<S> {
     stream: S,
     keyring: Option<Keyring>,
-    random: Vec<u8>,
+    handshake_random: Vec<u8>,
     side: Side,
-    sent: u64,
-    received: u64,
+    sent_frames: u64,
+    received_frames: u64,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
     /// Performs the dialing side's handshake.
     pub async fn dial(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
-        let mut random = random()?;
-        write_frame(&mut stream, keyring.as_ref(), b"hello", &random).await?;
+        let mut handshake_random = random()?;
+        write_frame(&mut stream, keyring.as_ref(), b"hello", &handshake_random).await?;
         let response = read_frame(&mut stream, MAX_HELLO_SIZE).await?;
         if let [REJECTION, code, ..] = response[..] {
             return Err(StreamError::Rejected(RejectReason::from_code(code)));
         }
-        let remote_random =
-            open(keyring.as_ref(), &[b"welcome", &random[..]].concat(), &response).map_err(StreamError::Decrypt)?;
+        let remote_random = open(keyring.as_ref(), &[b"welcome", &handshake_random[..]].concat(), &response)
+            .map_err(StreamError::Decrypt)?;
         if remote_random.len() != RANDOM_LEN {
-            return Err(StreamError::Decrypt(DecryptError::Foreign));
+            return Err(StreamError::Decrypt(DecryptError::UnknownProtocol));
         }
-        random.extend_from_slice(&remote_random);
-        Ok(Self { stream, keyring, random, side: Side::Dialer, sent: 0, received: 0 })
+        handshake_random.extend_from_slice(&remote_random);
+        Ok(Self { stream, keyring, handshake_random, side: Side::Dialer, sent_frames: 0, received_frames: 0 })
     }
 
     /// Performs the listening side's handshake. A rejected peer is sent the reason.
     pub async fn accept(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
         let hello = read_frame(&mut stream, MAX_HELLO_SIZE).await?;
-        let mut random = match open(keyring.as_ref(), b"hello", &hello) {
-            Ok(random) if random.len() == RANDOM_LEN => random,
-            Ok(_) => return Err(StreamError::Decrypt(DecryptError::Foreign)),
+        let mut handshake_random = match open(keyring.as_ref(), b"hello", &hello) {
+            Ok(handshake_random) if handshake_random.len() == RANDOM_LEN => handshake_random,
+            Ok(_) => return Err(StreamError::Decrypt(DecryptError::UnknownProtocol)),
             Err(decrypt_error) => {
                 let reason = match decrypt_error {
                     DecryptError::WrongKey => RejectReason::UnknownKey,
                     DecryptError::Unencrypted => RejectReason::KeyRequired,
                     DecryptError::Encrypted => RejectReason::NoKey,
-                    DecryptError::Foreign => RejectReason::VersionMismatch,
+                    DecryptError::UnknownProtocol => RejectReason::VersionMismatch,
                 };
                 write_bytes(&mut stream, &[REJECTION, reason.code()]).await?;
                 return Err(StreamError::Decrypt(decrypt_error));
             }
         };
-        let local_random = self::random()?;
-        write_frame(&mut stream, keyring.as_ref(), &[b"welcome", &random[..]].concat(), &local_random).await?;
-        random.extend_from_slice(&local_random);
-        Ok(Self { stream, keyring, random, side: Side::Listener, sent: 0, received: 0 })
+        let local_random = random()?;
+        write_frame(&mut stream, keyring.as_ref(), &[b"welcome", &handshake_random[..]].concat(), &local_random)
+            .await?;
+        handshake_random.extend_from_slice(&local_random);
+        Ok(Self { stream, keyring, handshake_random, side: Side::Listener, sent_frames: 0, received_frames: 0 })
     }
 
     /// Sends a message of any length.
@@ -130,9 +131,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
             let mut frame = Vec::with_capacity(1 + chunk.len());
             frame.push(u8::from(next.is_none()));
             frame.extend_from_slice(chunk);
-            let aad = self.associated_data(self.sent, matches!(self.side, Side::Dialer));
+            let aad = self.associated_data(self.sent_frames, matches!(self.side, Side::Dialer));
             write_frame(&mut self.stream, self.keyring.as_ref(), &aad, &frame).await?;
-            self.sent += 1;
+            self.sent_frames += 1;
         }
         Ok(())
     }
@@ -142,10 +143,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         let mut message = Vec::new();
         loop {
             let packet = read_frame(&mut self.stream, CHUNK_SIZE + ENCRYPTION_OVERHEAD + 1).await?;
-            let aad = self.associated_data(self.received, matches!(self.side, Side::Listener));
+            let aad = self.associated_data(self.received_frames, matches!(self.side, Side::Listener));
             let frame = open(self.keyring.as_ref(), &aad, &packet).map_err(StreamError::Decrypt)?;
-            self.received += 1;
-            let (last, chunk) = frame.split_first().ok_or(StreamError::Decrypt(DecryptError::Foreign))?;
+            self.received_frames += 1;
+            let (last, chunk) = frame.split_first().ok_or(StreamError::Decrypt(DecryptError::UnknownProtocol))?;
             if message.len() + chunk.len() > max {
                 return Err(StreamError::TooLarge);
             }
@@ -154,14 +155,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
                 1 => return Ok(message),
                 // Only the last frame may be short: an endless run of empty frames would never reach `max`.
                 _ if chunk.len() == CHUNK_SIZE => {}
-                _ => return Err(StreamError::Decrypt(DecryptError::Foreign)),
+                _ => return Err(StreamError::Decrypt(DecryptError::UnknownProtocol)),
             }
         }
     }
 
     fn associated_data(&self, count: u64, from_dialer: bool) -> Vec<u8> {
         let mut bytes = b"frame".to_vec();
-        bytes.extend_from_slice(&self.random);
+        bytes.extend_from_slice(&self.handshake_random);
         bytes.push(u8::from(from_dialer));
         bytes.extend_from_slice(&count.to_be_bytes());
         bytes
@@ -198,7 +199,7 @@ async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S, max: usize) -> Result<
     if length == 0 || length > max {
         // An impossible length for the first frame means that the peer uses another protocol.
         return Err(if max == MAX_HELLO_SIZE {
-            StreamError::Decrypt(DecryptError::Foreign)
+            StreamError::Decrypt(DecryptError::UnknownProtocol)
         } else {
             StreamError::TooLarge
         });
@@ -283,7 +284,7 @@ mod tests {
             assert_eq!(session.receive(100).await.unwrap(), b"order");
         };
         let (recorded, _dialled, ()) = tokio::join!(recording, dialling, accepting);
-        assert_eq!(recorded[4], crate::seal::SEALED);
+        assert_eq!(recorded[4], crate::seal::ENCRYPTED);
         // Replay it on another connection to the same member.
         let (mut a, b) = tokio::io::duplex(1 << 20);
         a.write_all(&recorded).await.unwrap();

@@ -17,7 +17,7 @@ use crate::key::GossipKey;
 pub const MAX_TAGS_SIZE: usize = 600;
 
 /// The version of a member's tags: its generation, which increases with every restart, and a counter.
-pub type Version = (u64, u64);
+pub type TagsVersion = (u64, u64);
 
 /// A member's state in an exchanged list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,9 +72,9 @@ pub struct Entry {
     pub state: State,
     /// When the member entered this state, in Unix nanoseconds.
     #[serde(rename = "t", default)]
-    pub since: i64,
+    pub state_since: i64,
     #[serde(rename = "v", default)]
-    pub version: Version,
+    pub tags_version: TagsVersion,
     #[serde(rename = "g", default)]
     pub tags: BTreeMap<SharedStr, SharedStr>,
 }
@@ -96,7 +96,7 @@ pub struct Announcement {
 pub enum BroadcastKind {
     /// The member's new tags.
     #[serde(rename = "t")]
-    Tags { version: Version, tags: BTreeMap<SharedStr, SharedStr> },
+    Tags { version: TagsVersion, tags: BTreeMap<SharedStr, SharedStr> },
     /// It is about to leave.
     #[serde(rename = "l")]
     Leaving {},
@@ -235,7 +235,7 @@ mod tests {
         let decoded: Entry = decode(&encoded).unwrap();
         assert_eq!(decoded.identity, identity);
         assert_eq!(decoded.state, State::Unknown);
-        assert_eq!(decoded.version, (0, 0));
+        assert_eq!(decoded.tags_version, (0, 0));
     }
 
     #[test]

@@ -95,8 +95,10 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
         tokio::task::spawn_blocking(move || attack(address, 50_000)).await.unwrap();
         let dropped = members[0].stats().dropped;
         // A slow member's socket drops most of the flood before it is read.
-        let has_enough_drops =
-            dropped.unencrypted > 100 && dropped.wrong_key > 100 && dropped.foreign > 100 && dropped.oversized > 10;
+        let has_enough_drops = dropped.unencrypted > 100
+            && dropped.wrong_key > 100
+            && dropped.unknown_protocol > 100
+            && dropped.oversized > 10;
         if Instant::now() >= end && has_enough_drops {
             break dropped;
         }

@@ -61,7 +61,7 @@ impl Diagnostic {
         }
     }
 
-    pub fn from_problem(file: &File<'_>, diagnostic: RawDiagnostic) -> Self {
+    pub fn from_raw(file: &File<'_>, diagnostic: RawDiagnostic) -> Self {
         let RawDiagnosticDetails { span, summary, detail, suggestion } = *diagnostic.0;
         let ((line, column), (end_line, end_column)) = (file.position(span.start), file.position(span.end));
         // One replacement for each control character keeps the carets aligned and the terminal safe.

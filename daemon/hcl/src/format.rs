@@ -25,7 +25,7 @@ const MAX_ALIGNMENT: usize = 512;
 /// name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     let text = nomadd_text::normalize(text);
-    let to_diagnostic = |diagnostic| Box::new(Diagnostic::from_problem(&File::new(name, &text), diagnostic));
+    let to_diagnostic = |diagnostic| Box::new(Diagnostic::from_raw(&File::new(name, &text), diagnostic));
     let syntax = detect_syntax(&text).map_err(to_diagnostic)?;
     let tokens = lexer::tokenize(&text, syntax);
     let formatted = layout(&tokens, syntax);
@@ -98,7 +98,7 @@ fn split_cells<'a>(tokens: &[Token<'a>], open_brackets: &mut Vec<isize>, syntax:
 }
 
 fn net_brackets(tokens: &[Token<'_>]) -> isize {
-    tokens.iter().map(Token::nesting).sum()
+    tokens.iter().map(Token::nesting_delta).sum()
 }
 
 /// The depth of a line that opens `net` brackets more than it closes. One line indents by one level, however many it opens.

@@ -97,13 +97,13 @@ impl<'a> Parser<'a> {
         self.rest().chars().next()
     }
 
-    fn problem<T>(&self, offset: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
+    fn error_at<T>(&self, offset: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
         let length = self.source.get(offset..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
         Err(RawDiagnostic::new(Span::new(offset, offset + length), summary, detail.to_string()))
     }
 
-    fn invalid<T>(&self, offset: usize, detail: impl Display) -> ParseResult<T> {
-        self.problem(offset, "Invalid HCL1", detail)
+    fn syntax_error_at<T>(&self, offset: usize, detail: impl Display) -> ParseResult<T> {
+        self.error_at(offset, "Invalid HCL1", detail)
     }
 
     /// Describes the next character for an error.
@@ -128,7 +128,7 @@ impl<'a> Parser<'a> {
                 self.pos += rest.find(['\r', '\n']).unwrap_or(rest.len());
             } else if let Some(inside) = rest.strip_prefix("/*") {
                 let Some(end) = inside.find("*/") else {
-                    return self.invalid(self.pos, "this comment is never closed");
+                    return self.syntax_error_at(self.pos, "this comment is never closed");
                 };
                 self.pos += end + 4;
             } else {
@@ -139,7 +139,7 @@ impl<'a> Parser<'a> {
 
     fn check_depth(&self, depth: usize) -> ParseResult<()> {
         if depth > MAX_DEPTH {
-            return self.problem(
+            return self.error_at(
                 self.pos,
                 TOO_DEEP,
                 format_args!("blocks and values are nested more than {MAX_DEPTH} deep"),
@@ -156,13 +156,15 @@ impl<'a> Parser<'a> {
             match (self.peek(), opened_at) {
                 (None, None) => return Ok(Body { items }),
                 (None, Some(opened_at)) => {
-                    return self.problem(opened_at, "Unclosed configuration block", "this brace is never closed");
+                    return self.error_at(opened_at, "Unclosed configuration block", "this brace is never closed");
                 }
                 (Some('}'), Some(_)) => {
                     self.pos += 1;
                     return Ok(Body { items });
                 }
-                (Some('}'), None) => return self.invalid(self.pos, "this closing brace has no matching opening brace"),
+                (Some('}'), None) => {
+                    return self.syntax_error_at(self.pos, "this closing brace has no matching opening brace");
+                }
                 (Some(','), Some(_)) if self.grammar == Grammar::Job => self.pos += 1,
                 (Some(','), _) if self.grammar == Grammar::Data && !items.is_empty() => self.pos += 1,
                 _ => items.push(self.item(depth)?),
@@ -174,7 +176,8 @@ impl<'a> Parser<'a> {
     fn item(&mut self, depth: usize) -> ParseResult<Item> {
         self.check_depth(depth)?;
         let Some(name) = self.name()? else {
-            return self.invalid(self.pos, format_args!("a key is expected here, not {}", self.describe_next()));
+            return self
+                .syntax_error_at(self.pos, format_args!("a key is expected here, not {}", self.describe_next()));
         };
         let mut labels = Vec::new();
         loop {
@@ -199,7 +202,7 @@ impl<'a> Parser<'a> {
             }
             let Some(label) = self.name()? else {
                 let (key, found) = (&name.text, self.describe_next());
-                return self.invalid(
+                return self.syntax_error_at(
                     self.pos,
                     format_args!("an equals sign or a block is expected after {key:?}, not {found}"),
                 );
@@ -255,7 +258,7 @@ impl<'a> Parser<'a> {
         loop {
             self.skip_whitespace()?;
             match self.peek() {
-                None => return self.problem(opened_at, "Unclosed bracket", "this bracket is never closed"),
+                None => return self.error_at(opened_at, "Unclosed bracket", "this bracket is never closed"),
                 Some(']') => {
                     self.pos += 1;
                     return Ok(Kind::List(items));
@@ -265,8 +268,10 @@ impl<'a> Parser<'a> {
                     items.push(self.value(depth + 1)?);
                     self.skip_whitespace()?;
                     if self.grammar == Grammar::Data && !matches!(self.peek(), None | Some(',' | ']')) {
-                        return self
-                            .invalid(self.pos, format_args!("a comma is expected here, not {}", self.describe_next()));
+                        return self.syntax_error_at(
+                            self.pos,
+                            format_args!("a comma is expected here, not {}", self.describe_next()),
+                        );
                     }
                 }
             }
@@ -277,16 +282,16 @@ impl<'a> Parser<'a> {
     fn bare_literal(&mut self) -> ParseResult<Kind> {
         let start = self.pos;
         match self.take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '+' | '.')) {
-            "" => self.invalid(start, format_args!("a value is expected here, not {}", self.describe_next())),
+            "" => self.syntax_error_at(start, format_args!("a value is expected here, not {}", self.describe_next())),
             "true" => Ok(Kind::Bool(true)),
             "false" => Ok(Kind::Bool(false)),
             "null" if self.grammar == Grammar::Data => Ok(Kind::Null),
             word => match parse_number(word) {
                 Some(number) => Ok(Kind::Number(number)),
                 None if word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+')) => {
-                    self.invalid(start, "invalid number; strings and durations need quotes: \"10s\"")
+                    self.syntax_error_at(start, "invalid number; strings and durations need quotes: \"10s\"")
                 }
-                None => self.problem(
+                None => self.error_at(
                     start,
                     NOT_A_VALUE,
                     "only literal values are allowed here, no variables, functions or conditions; strings need quotes",

@@ -33,7 +33,7 @@ const MISPLACED_TOKEN: &str = "Argument or block definition required";
 /// Reads a whole file.
 pub fn parse_body(source: &str) -> ParseResult<Body> {
     let body = parse_structure(source).map_err(|diagnostic| diagnostic.with_invisible_char_hint(source))?;
-    Lowerer { source, span_override: None }.body(&body)
+    TreeBuilder { source, span_override: None }.body(&body)
 }
 
 fn parse_structure(source: &str) -> ParseResult<structure::Body> {
@@ -43,7 +43,7 @@ fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     {
         return scanned.map(|()| structure::Body::default());
     }
-    let parsed = parser::parse_body(source).map_err(|error| syntax_problem(source, &error));
+    let parsed = parser::parse_body(source).map_err(|error| diagnostic_from_parser_error(source, &error));
     match (scanned, parsed) {
         (Ok(()), parsed) => parsed,
         // A misplaced token is reported before a brace that is missing at the end.
@@ -58,14 +58,14 @@ pub fn parse_expression(source: &str, span_override: Option<Span>) -> ParseResul
     let source = source.trim();
     scan::scan(source).map_err(relocate)?;
     let expression = parser::parse_expr(source).map_err(|error| {
-        let mut diagnostic = syntax_problem(source, &error);
+        let mut diagnostic = diagnostic_from_parser_error(source, &error);
         if diagnostic.summary == "Invalid syntax" || diagnostic.summary == MISPLACED_TOKEN {
             diagnostic.summary = "Extra characters after expression".into();
             diagnostic.detail = "An expression was read, but what follows does not belong to it.".to_owned();
         }
         relocate(diagnostic.with_invisible_char_hint(source))
     })?;
-    Lowerer { source, span_override }.expression(&expression)
+    TreeBuilder { source, span_override }.expression(&expression)
 }
 
 /// Parses a string that may contain `${…}`, such as a string in a JSON file.
@@ -74,10 +74,10 @@ pub fn parse_template(source: &str, span_override: Span) -> ParseResult<Expressi
         return Ok(Expression { span: span_override, kind: Kind::Text(Arc::from(source)) });
     }
     let template = parser::parse_template(source)
-        .map_err(|error| override_span(syntax_problem(source, &error), Some(span_override)))?;
-    let lowerer = Lowerer { source, span_override: Some(span_override) };
-    let kind = lowerer.template(&template, template::Form::Quoted)?;
-    Ok(lowerer.wrap(kind, span_override))
+        .map_err(|error| override_span(diagnostic_from_parser_error(source, &error), Some(span_override)))?;
+    let builder = TreeBuilder { source, span_override: Some(span_override) };
+    let kind = builder.template(&template, template::TemplateStyle::Quoted)?;
+    Ok(builder.new_expression(kind, span_override))
 }
 
 fn override_span(mut diagnostic: RawDiagnostic, span_override: Option<Span>) -> RawDiagnostic {
@@ -87,12 +87,12 @@ fn override_span(mut diagnostic: RawDiagnostic, span_override: Option<Span>) -> 
     diagnostic
 }
 
-struct Lowerer<'a> {
+struct TreeBuilder<'a> {
     source: &'a str,
     span_override: Option<Span>,
 }
 
-impl Lowerer<'_> {
+impl TreeBuilder<'_> {
     fn span(&self, range: Option<std::ops::Range<usize>>) -> Span {
         self.span_override.unwrap_or_else(|| range.map(Span::from).unwrap_or_default())
     }
@@ -127,9 +127,12 @@ impl Lowerer<'_> {
         });
         let labels: Vec<Label> = labels.collect();
         let kind_span = self.span(block.ident.span());
-        let head_end = labels.last().map_or(kind_span, |label| label.span).end as usize;
-        let brace =
-            self.source.get(head_end..).and_then(|rest| rest.find('{')).map_or(head_end, |offset| head_end + offset);
+        let header_end = labels.last().map_or(kind_span, |label| label.span).end as usize;
+        let brace = self
+            .source
+            .get(header_end..)
+            .and_then(|rest| rest.find('{'))
+            .map_or(header_end, |offset| header_end + offset);
         let body = self.body(&block.body)?;
         Ok(Block {
             kind: block.ident.as_str().to_owned(),
@@ -140,7 +143,7 @@ impl Lowerer<'_> {
         })
     }
 
-    fn wrap(&self, kind: Kind, span: Span) -> Expression {
+    fn new_expression(&self, kind: Kind, span: Span) -> Expression {
         Expression { span, kind }
     }
 
@@ -167,12 +170,12 @@ impl Lowerer<'_> {
                     object.iter().map(|(key, value)| Ok((self.object_key(key)?, self.expression(value.expr())?)));
                 Kind::Object(items.collect::<ParseResult<_>>()?)
             }
-            edit::Expression::StringTemplate(template) => self.template(template, template::Form::Quoted)?,
+            edit::Expression::StringTemplate(template) => self.template(template, template::TemplateStyle::Quoted)?,
             edit::Expression::HeredocTemplate(heredoc) => {
                 let indented = self.slice(expression.span()).starts_with("<<-");
                 self.template(
                     &heredoc.template,
-                    if indented { template::Form::IndentedHeredoc } else { template::Form::Heredoc },
+                    if indented { template::TemplateStyle::IndentedHeredoc } else { template::TemplateStyle::Heredoc },
                 )?
             }
             edit::Expression::Parenthesis(inner) => return self.expression(inner.inner()),
@@ -215,12 +218,14 @@ impl Lowerer<'_> {
                 is_grouping: expr.grouping,
             })),
         };
-        Ok(self.wrap(kind, span))
+        Ok(self.new_expression(kind, span))
     }
 
     fn object_key(&self, key: &ObjectKey) -> ParseResult<Expression> {
         match key {
-            ObjectKey::Ident(name) => Ok(self.wrap(Kind::Text(Arc::from(name.as_str())), self.span(name.span()))),
+            ObjectKey::Ident(name) => {
+                Ok(self.new_expression(Kind::Text(Arc::from(name.as_str())), self.span(name.span())))
+            }
             ObjectKey::Expression(edit::Expression::Traversal(traversal)) => {
                 let detail = "A key with a dot can mean two things: put it in quotes if it is a name, in parentheses if it is a reference.";
                 Err(RawDiagnostic::new(self.span(traversal.span()), "Ambiguous attribute key", detail))
@@ -233,13 +238,14 @@ impl Lowerer<'_> {
         let name_span = self.span(call.name.name.span());
         let path = call.name.namespace.iter().map(|part| part.as_str()).chain([call.name.name.as_str()]);
         let end = name_span.end as usize;
-        let open = self.source.get(end..).and_then(|rest| rest.find('(')).map_or(end, |offset| end + offset + 1);
-        let head = self.span_override.unwrap_or(Span { start: name_span.start, end: open as u32 });
+        let after_paren = self.source.get(end..).and_then(|rest| rest.find('(')).map_or(end, |offset| end + offset + 1);
+        let name_and_paren_span =
+            self.span_override.unwrap_or(Span { start: name_span.start, end: after_paren as u32 });
         let arguments = self.expressions(call.args.iter())?;
         let name = path.collect::<Vec<_>>().join("::");
         Ok(Kind::Call(Box::new(Call {
             name,
-            name_span: head,
+            name_span: name_and_paren_span,
             arguments,
             expands_last_argument: call.args.expand_final(),
         })))
@@ -253,7 +259,7 @@ impl Lowerer<'_> {
                 TraversalOperator::Index(key) => StepKind::Index(self.expression(key)?),
                 TraversalOperator::LegacyIndex(index) => {
                     let number = Number::parse(&index.value().to_string()).unwrap_or_else(Number::zero);
-                    StepKind::Index(self.wrap(Kind::Number(number), span))
+                    StepKind::Index(self.new_expression(Kind::Number(number), span))
                 }
                 TraversalOperator::AttrSplat(_) => StepKind::AttributeSplat,
                 TraversalOperator::FullSplat(_) => StepKind::FullSplat,
@@ -292,7 +298,7 @@ fn binary_operator(operator: BinaryOperator) -> Binary {
 }
 
 /// Translates an hcl-rs error into a message for the author of the file.
-fn syntax_problem(source: &str, error: &parser::Error) -> RawDiagnostic {
+fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> RawDiagnostic {
     let mut offset = error.location().offset();
     // At the end of the input, the parser reports the last character instead of the position after it.
     if offset + 1 >= source.len() && error.message().contains("newline") {

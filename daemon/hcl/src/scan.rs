@@ -40,7 +40,7 @@ struct Scanner<'a> {
     text: &'a [u8],
     source: &'a str,
     pos: usize,
-    open: Vec<(Delimiter, usize)>,
+    open_delimiters: Vec<(Delimiter, usize)>,
     /// Unclosed `%{ if }` and `%{ for }` directives: nesting depth, keyword and offset.
     directives: Vec<(usize, &'static str, usize)>,
     /// The last non-whitespace byte outside strings, which distinguishes a block's brace from an object's.
@@ -48,7 +48,7 @@ struct Scanner<'a> {
     /// The opening and closing offsets of a block whose closing brace is indented like that of an outer block.
     misindented_block: Option<(usize, usize)>,
     /// A cache for `line`: the line's start, its first word, and the offset up to which newlines were searched.
-    line: (usize, usize, usize),
+    line_cache: (usize, usize, usize),
 }
 
 fn indent_end(text: &[u8], start: usize) -> usize {
@@ -61,11 +61,11 @@ pub(crate) fn scan(source: &str) -> ParseResult<()> {
         text: source.as_bytes(),
         source,
         pos: 0,
-        open: Vec::new(),
+        open_delimiters: Vec::new(),
         directives: Vec::new(),
         last_code_byte: b'\n',
         misindented_block: None,
-        line: (0, indent_end(source.as_bytes(), 0), 0),
+        line_cache: (0, indent_end(source.as_bytes(), 0), 0),
     }
     .run()
 }
@@ -73,15 +73,15 @@ pub(crate) fn scan(source: &str) -> ParseResult<()> {
 impl Scanner<'_> {
     fn run(&mut self) -> ParseResult<()> {
         while self.pos < self.text.len() {
-            match self.open.last().map(|(delimiter, _)| *delimiter) {
-                Some(Delimiter::Quote) => self.quote()?,
-                Some(Delimiter::Heredoc { tag }) => self.heredoc(tag)?,
-                _ => self.code()?,
+            match self.open_delimiters.last().map(|(delimiter, _)| *delimiter) {
+                Some(Delimiter::Quote) => self.scan_quoted()?,
+                Some(Delimiter::Heredoc { tag }) => self.scan_heredoc(tag)?,
+                _ => self.scan_code()?,
             }
         }
-        match self.open.last() {
+        match self.open_delimiters.last() {
             None => Ok(()),
-            Some(&(delimiter, offset)) => Err(self.unclosed(delimiter, offset)),
+            Some(&(delimiter, offset)) => Err(self.unclosed_error(delimiter, offset)),
         }
     }
 
@@ -90,16 +90,16 @@ impl Scanner<'_> {
     }
 
     fn push(&mut self, delimiter: Delimiter, length: usize) -> ParseResult<()> {
-        if self.open.len() >= MAX_DEPTH {
+        if self.open_delimiters.len() >= MAX_DEPTH {
             let detail = format!("Brackets, templates and strings are nested more than {MAX_DEPTH} deep here.");
             return Err(RawDiagnostic::new(Span::new(self.pos, self.pos + length), "Nesting too deep", detail));
         }
-        self.open.push((delimiter, self.pos));
+        self.open_delimiters.push((delimiter, self.pos));
         self.pos += length;
         Ok(())
     }
 
-    fn code(&mut self) -> ParseResult<()> {
+    fn scan_code(&mut self) -> ParseResult<()> {
         let byte = self.peek(0);
         match byte {
             b'#' => self.skip_line(),
@@ -119,7 +119,7 @@ impl Scanner<'_> {
             b'<' if self.peek(1) == b'<' => self.heredoc_start()?,
             b'{' if self.starts_object() => self.push(Delimiter::Object { remaining: MAX_OBJECT_ITEMS }, 1)?,
             b'{' => {
-                let (line_start, first_word) = self.line();
+                let (line_start, first_word) = self.current_line();
                 self.push(Delimiter::Brace { line_start, first_word }, 1)?;
             }
             b',' | b'\n' => {
@@ -139,12 +139,12 @@ impl Scanner<'_> {
 
     /// A brace opens a block only inside a block and after a name or label. Any other opens an object.
     fn starts_object(&self) -> bool {
-        let in_block = matches!(self.open.last(), None | Some((Delimiter::Brace { .. }, _)));
+        let in_block = matches!(self.open_delimiters.last(), None | Some((Delimiter::Brace { .. }, _)));
         !in_block || matches!(self.last_code_byte, b'=' | b'?' | b':' | b'&' | b'|' | b'<' | b'>' | b'!')
     }
 
     fn count_item(&mut self) -> ParseResult<()> {
-        if let Some((Delimiter::Object { remaining }, offset)) = self.open.last_mut() {
+        if let Some((Delimiter::Object { remaining }, offset)) = self.open_delimiters.last_mut() {
             if *remaining == 0 {
                 let detail = format!("An object literal may have at most {MAX_OBJECT_ITEMS} lines or items.");
                 return Err(RawDiagnostic::new(Span::new(*offset, *offset + 1), "Object too large", detail));
@@ -155,22 +155,22 @@ impl Scanner<'_> {
     }
 
     /// Returns the offsets of the current line and of its first word. Each byte is searched only once.
-    fn line(&mut self) -> (usize, usize) {
-        let (start, first_word, searched_to) = self.line;
+    fn current_line(&mut self) -> (usize, usize) {
+        let (start, first_word, searched_to) = self.line_cache;
         let newline = self.text[searched_to..self.pos]
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map(|offset| searched_to + offset + 1);
         let (start, first_word) = newline.map_or((start, first_word), |start| (start, indent_end(self.text, start)));
-        self.line = (start, first_word, self.pos);
+        self.line_cache = (start, first_word, self.pos);
         (start, first_word)
     }
 
     fn close(&mut self, byte: u8) -> ParseResult<()> {
         let span = Span::new(self.pos, self.pos + 1);
         let closer = byte as char;
-        let (closer_line, closer_first_word) = self.line();
-        match (self.open.last(), byte) {
+        let (closer_line, closer_first_word) = self.current_line();
+        match (self.open_delimiters.last(), byte) {
             (Some((Delimiter::Brace { line_start, first_word }, _)), b'}') => {
                 let starts_line = closer_first_word == self.pos && closer_line != *line_start;
                 if starts_line
@@ -199,7 +199,7 @@ impl Scanner<'_> {
                 return Err(RawDiagnostic::new(span, "Unexpected closing bracket", detail));
             }
         }
-        self.open.pop();
+        self.open_delimiters.pop();
         self.pos += 1;
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Scanner<'_> {
             .map_or(self.text.len(), |length| self.pos + length);
     }
 
-    fn quote(&mut self) -> ParseResult<()> {
+    fn scan_quoted(&mut self) -> ParseResult<()> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
             b'"' => {
@@ -226,7 +226,7 @@ impl Scanner<'_> {
             b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.pos += 3,
             b'$' | b'%' if next == b'{' => self.template_sequence()?,
             b'\n' => {
-                let opened_at = self.open.last().map_or(0, |(_, offset)| *offset);
+                let opened_at = self.open_delimiters.last().map_or(0, |(_, offset)| *offset);
                 let span = Span::new(opened_at, self.pos);
                 let detail = "A quoted string cannot span lines. Write \\n for a line break, or use a heredoc (<<EOT).";
                 return Err(RawDiagnostic::new(span, "Invalid multi-line string", detail));
@@ -277,10 +277,10 @@ impl Scanner<'_> {
             let rest = self.source.get(self.pos + 2..).unwrap_or_default();
             let rest = rest.strip_prefix('~').unwrap_or(rest).trim_start();
             let keyword = &rest[..rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len())];
-            let depth = self.open.len();
+            let depth = self.open_delimiters.len();
             let opening_keyword = match keyword {
-                "if" => return self.directive("if"),
-                "for" => return self.directive("for"),
+                "if" => return self.open_directive("if"),
+                "for" => return self.open_directive("for"),
                 "endif" => Some("if"),
                 "endfor" => Some("for"),
                 _ => None,
@@ -304,8 +304,8 @@ impl Scanner<'_> {
         self.push(Delimiter::Template, 2)
     }
 
-    fn directive(&mut self, keyword: &'static str) -> ParseResult<()> {
-        self.directives.push((self.open.len(), keyword, self.pos));
+    fn open_directive(&mut self, keyword: &'static str) -> ParseResult<()> {
+        self.directives.push((self.open_delimiters.len(), keyword, self.pos));
         if self.directives.len() > MAX_DEPTH {
             let detail = format!("Template directives are nested more than {MAX_DEPTH} deep here.");
             return Err(RawDiagnostic::new(Span::new(self.pos, self.pos + 2), "Nesting too deep", detail));
@@ -316,16 +316,16 @@ impl Scanner<'_> {
     /// Leaves a string or heredoc.
     fn end_template(&mut self) -> ParseResult<()> {
         if let Some((depth, keyword, offset)) = self.directives.last()
-            && *depth == self.open.len()
+            && *depth == self.open_delimiters.len()
         {
             let detail = format!("This %{{ {keyword} }} has no %{{ end{keyword} }} before the end of its string.");
             return Err(RawDiagnostic::new(Span::new(*offset, offset + 2), "Unclosed template directive", detail));
         }
-        self.open.pop();
+        self.open_delimiters.pop();
         Ok(())
     }
 
-    fn heredoc(&mut self, (start, end): (usize, usize)) -> ParseResult<()> {
+    fn scan_heredoc(&mut self, (start, end): (usize, usize)) -> ParseResult<()> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
             b'\n' => self.next_line(start, end)?,
@@ -336,7 +336,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn unclosed(&self, delimiter: Delimiter, offset: usize) -> RawDiagnostic {
+    fn unclosed_error(&self, delimiter: Delimiter, offset: usize) -> RawDiagnostic {
         let end = self.text.len();
         let line = self.line_of(offset);
         match delimiter {
@@ -374,15 +374,15 @@ impl Scanner<'_> {
                 let diagnostic = RawDiagnostic::new(Span::new(offset, offset + 1), UNCLOSED_BLOCK, detail);
                 match self.misindented_block {
                     Some((first_word, closer)) => {
-                        let head = self
+                        let header = self
                             .source
                             .get(first_word..)
                             .and_then(|rest| rest.lines().next())
                             .unwrap_or_default()
                             .trim_end();
-                        let head: String = head.trim_end_matches('{').trim_end().chars().take(60).collect();
+                        let header: String = header.trim_end_matches('{').trim_end().chars().take(60).collect();
                         diagnostic.with_hint(format!(
-                            "the missing brace is probably that of `{head}` in line {}: the brace in line {} is \
+                            "the missing brace is probably that of `{header}` in line {}: the brace in line {} is \
                              indented for an outer block",
                             self.line_of(first_word),
                             self.line_of(closer)

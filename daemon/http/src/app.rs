@@ -140,7 +140,7 @@ impl App {
     }
     /// The caller to pass to server endpoints. The route's access rule has already been enforced.
     pub fn caller(&self, req: &ApiRequest) -> Result<Caller, ApiError> {
-        self.check_region(req.text("region"))?;
+        self.check_region(req.parameter_or_empty("region"))?;
         Ok(Caller::with_token(authorize::token_from_headers(&req.headers)))
     }
 }

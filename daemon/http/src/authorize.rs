@@ -8,7 +8,7 @@ mod stream;
 use std::sync::{Arc, LazyLock};
 
 use axum::http::HeaderMap;
-pub(crate) use decide::{Subject, decide, denied};
+pub(crate) use decide::{RequestedObject, decide, denied};
 pub(crate) use job::authorize_job;
 use nomadd_acl::{Acl, Capability};
 use nomadd_model::{Grant, Redacted, SharedStr};
@@ -19,7 +19,7 @@ pub(crate) use stream::PermissionGuard;
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::route::{Access, AnyOf, Object};
+use crate::route::{Access, AnyOfCapabilities, ObjectKind};
 
 /// The caller's identity and permissions. The default permits nothing.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +42,7 @@ pub(crate) static UNRESTRICTED: LazyLock<Authorization> = LazyLock::new(|| Autho
 
 impl Authorization {
     /// Rejects a caller that has none of the capabilities in the namespace.
-    pub fn require(&self, namespace: &str, capabilities: AnyOf) -> Result<(), ApiError> {
+    pub fn require(&self, namespace: &str, capabilities: AnyOfCapabilities) -> Result<(), ApiError> {
         // Used as a name, `*` would match the wildcard rule and bypass rules that deny a single namespace.
         if self.acl.is_management() || (namespace != "*" && self.allows(namespace, capabilities)) {
             return Ok(());
@@ -51,20 +51,20 @@ impl Authorization {
     }
 
     /// Whether the caller has one of the capabilities in the namespace.
-    pub fn allows(&self, namespace: &str, capabilities: AnyOf) -> bool {
+    pub fn allows(&self, namespace: &str, capabilities: AnyOfCapabilities) -> bool {
         capabilities.iter().any(|capability| self.acl.allows_namespace(namespace, *capability))
     }
 }
 
 /// The namespaces that a list covers: the requested one, or with `*` all that the caller may read.
 #[derive(Clone, Debug)]
-pub struct Scope {
+pub struct NamespaceFilter {
     requested: SharedStr,
     rule: Access,
     caller: Authorization,
 }
 
-impl Scope {
+impl NamespaceFilter {
     pub(crate) fn new(requested: SharedStr, rule: Access, caller: &Authorization) -> Self {
         Self { requested, rule, caller: caller.clone() }
     }
@@ -124,22 +124,22 @@ pub(crate) async fn enforce(
     if !app.info.acl_enabled {
         return Ok(None);
     }
-    let subject = match rule {
-        _ if req.authorization.acl.is_management() => Subject::default(),
-        Access::OnObject(Object::Allocation, [Capability::ReadJob])
+    let requested_object = match rule {
+        _ if req.authorization.acl.is_management() => RequestedObject::default(),
+        Access::OnObject(ObjectKind::Allocation, [Capability::ReadJob])
             if caller_node_runs_job(app, &req.authorization, name) =>
         {
             return Ok(None);
         }
         Access::OnObject(object, capabilities) => {
-            decide(Access::InBody(capabilities), &Subject::default(), &req.authorization)?;
-            subject_of(app, object, name)?
+            decide(Access::InBody(capabilities), &RequestedObject::default(), &req.authorization)?;
+            look_up_object(app, object, name)?
         }
-        Access::AllocationData => subject_of(app, Object::Allocation, name)?,
-        _ => Subject { namespace: req.namespace(), name: name.into(), ..Subject::default() },
+        Access::AllocationData => look_up_object(app, ObjectKind::Allocation, name)?,
+        _ => RequestedObject { namespace: req.namespace(), name: name.into(), ..RequestedObject::default() },
     };
-    decide(rule, &subject, &req.authorization)?;
-    Ok(Some(PermissionGuard::new(app, rule, subject, &req.authorization)))
+    decide(rule, &requested_object, &req.authorization)?;
+    Ok(Some(PermissionGuard::new(app, rule, requested_object, &req.authorization)))
 }
 
 /// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
@@ -157,31 +157,33 @@ fn caller_node_runs_job(app: &App, caller: &Authorization, alloc_id: &str) -> bo
 }
 
 /// The namespace and job of an object. A deleted object is not found, even if others still refer to it.
-fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, ApiError> {
+fn look_up_object(app: &App, object: ObjectKind, id: &str) -> Result<RequestedObject, ApiError> {
     let state = app.server.as_ref().map(nomadd_server::Server::state);
-    let subject = |namespace: &SharedStr, job: &SharedStr| Subject {
+    let requested_object = |namespace: &SharedStr, job: &SharedStr| RequestedObject {
         namespace: namespace.clone(),
         job: job.clone(),
         name: id.into(),
     };
     let (found, kind) = match object {
-        Object::Allocation => {
+        ObjectKind::Allocation => {
             let id = id.parse().unwrap_or_default();
             let stored = state.as_ref().and_then(|state| state.allocation(id));
             let local = || app.client.as_ref()?.allocation(id);
-            let found = stored.map(|found| subject(&found.namespace, &found.job_id));
+            let found = stored.map(|found| requested_object(&found.namespace, &found.job_id));
             (
-                found.or_else(|| local().map(|found| subject(&found.allocation.namespace, &found.allocation.job_id))),
+                found.or_else(|| {
+                    local().map(|found| requested_object(&found.allocation.namespace, &found.allocation.job_id))
+                }),
                 "alloc",
             )
         }
-        Object::Evaluation => {
+        ObjectKind::Evaluation => {
             let found = state.as_ref().and_then(|state| state.evaluation(id.parse().ok()?));
-            (found.map(|found| subject(&found.namespace, &found.job_id)), "eval")
+            (found.map(|found| requested_object(&found.namespace, &found.job_id)), "eval")
         }
-        Object::Deployment => {
+        ObjectKind::Deployment => {
             let found = state.as_ref().and_then(|state| state.deployment(id.parse().ok()?));
-            (found.map(|found| subject(&found.namespace, &found.job_id)), "deployment")
+            (found.map(|found| requested_object(&found.namespace, &found.job_id)), "deployment")
         }
     };
     found.ok_or_else(|| ApiError::not_found(format!("{kind} not found")))
@@ -194,19 +196,20 @@ pub(crate) async fn authorize_exec(
     id: &str,
     task: &str,
 ) -> Result<Option<PermissionGuard>, ApiError> {
-    const EXEC: AnyOf = &[Capability::AllocExec];
+    const EXEC: AnyOfCapabilities = &[Capability::AllocExec];
     const ISOLATED_DRIVERS: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];
     if !app.info.acl_enabled {
         return Ok(None);
     }
     let caller = authenticate(app, secret).await?;
-    decide(Access::InBody(EXEC), &Subject::default(), &caller)?;
-    let subject = subject_of(app, Object::Allocation, id)?;
-    caller.require(&subject.namespace, EXEC)?;
-    let assigned = app.client()?.allocation(id.parse().unwrap_or_default());
-    let task = assigned.as_ref().and_then(|found| found.job.as_ref()?.group(&found.allocation.task_group)?.task(task));
+    decide(Access::InBody(EXEC), &RequestedObject::default(), &caller)?;
+    let requested_object = look_up_object(app, ObjectKind::Allocation, id)?;
+    caller.require(&requested_object.namespace, EXEC)?;
+    let local_allocation = app.client()?.allocation(id.parse().unwrap_or_default());
+    let task =
+        local_allocation.as_ref().and_then(|found| found.job.as_ref()?.group(&found.allocation.task_group)?.task(task));
     if task.is_none_or(|task| !ISOLATED_DRIVERS.contains(&task.driver.as_str())) {
-        caller.require(&subject.namespace, &[Capability::AllocNodeExec])?;
+        caller.require(&requested_object.namespace, &[Capability::AllocNodeExec])?;
     }
-    Ok(Some(PermissionGuard::new(app, Access::Exec, subject, &caller)))
+    Ok(Some(PermissionGuard::new(app, Access::Exec, requested_object, &caller)))
 }

@@ -14,7 +14,7 @@ use crate::app::App;
 use crate::cache::{Cache, CachedBody};
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::response::{self, ApiResult, Meta};
+use crate::response::{self, ApiResult, QueryMeta};
 
 /// The minimum interval between two expensive reads of one blocking query. A busy cluster changes hundreds of times a
 /// second.
@@ -28,12 +28,12 @@ pub async fn query<T>(
     req: &ApiRequest,
     keys: &[WatchKey],
     read: impl Fn(&Arc<State>) -> Result<(u64, T), ApiError>,
-) -> Result<(Meta, T), ApiError> {
+) -> Result<(QueryMeta, T), ApiError> {
     let min_index = req.min_index()?;
     let wait = req.wait_time()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let server = app.server()?;
-    let meta = |index: u64| Meta::new(server, req, index);
+    let meta = |index: u64| QueryMeta::new(server, req, index);
     let read = || {
         let state = server.state();
         let (index, value) = read(&state)?;
@@ -67,10 +67,10 @@ pub async fn scan_query<T: Send + 'static>(
     req: &ApiRequest,
     tables: &'static [Table],
     read: impl Fn(&State) -> Result<(u64, T), ApiError> + Send + Sync + 'static,
-) -> Result<(Meta, Arc<State>, T), ApiError> {
+) -> Result<(QueryMeta, Arc<State>, T), ApiError> {
     let min_index = req.min_index()?;
     let wait = req.wait_time()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let server = app.server()?;
     let deadline = deadline(app, req, wait);
     let read = Arc::new(read);
@@ -88,14 +88,14 @@ pub async fn scan_query<T: Send + 'static>(
         // Data from a snapshot restore counts as changed at the restore, whenever it was written.
         let index = index.max(state.min_table_index());
         if min_index == 0 || index > min_index || Instant::now() >= deadline {
-            return Ok((Meta::new(server, req, index), state, value));
+            return Ok((QueryMeta::new(server, req, index), state, value));
         }
         let scanned_index = max_index(&state, tables);
         // Do not keep an old state in memory while waiting.
         drop((state, value));
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
         let changed = async move {
-            wait_for_round(&server, &cache, tables, scanned_index, deadline).await;
+            wait_for_throttled_change(&server, &cache, tables, scanned_index, deadline).await;
             tokio::time::sleep_until(next_scan.min(deadline)).await;
         };
         req.wait_or_park(deadline, changed).await;
@@ -116,12 +116,12 @@ pub async fn wait_for_change(
     app: &App,
     req: &ApiRequest,
     tables: &'static [Table],
-) -> Result<(Meta, Arc<State>), ApiError> {
+) -> Result<(QueryMeta, Arc<State>), ApiError> {
     let min_index = req.min_index()?;
     let wait = req.wait_time()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let server = app.server()?;
-    let meta = |index: u64| Meta::new(server, req, index);
+    let meta = |index: u64| QueryMeta::new(server, req, index);
     if min_index == 0 || max_index(&server.state(), tables) > min_index {
         let state = server.state();
         return Ok((meta(max_index(&state, tables)), state));
@@ -130,8 +130,10 @@ pub async fn wait_for_change(
     // A request that was parked has already waited for its round.
     if req.replayed_deadline().is_none() {
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
-        req.wait_or_park(deadline, async move { wait_for_round(&server, &cache, tables, min_index, deadline).await })
-            .await;
+        req.wait_or_park(deadline, async move {
+            wait_for_throttled_change(&server, &cache, tables, min_index, deadline).await
+        })
+        .await;
     }
     let state = server.state();
     Ok((meta(max_index(&state, tables)), state))
@@ -143,7 +145,13 @@ pub fn max_index(state: &State, tables: &[Table]) -> u64 {
 }
 
 /// Waits until a table is newer than `min_index` and the throttle lets this watcher respond, or until the deadline.
-async fn wait_for_round(server: &Server, cache: &Cache, tables: &[Table], min_index: u64, deadline: Instant) {
+async fn wait_for_throttled_change(
+    server: &Server,
+    cache: &Cache,
+    tables: &[Table],
+    min_index: u64,
+    deadline: Instant,
+) {
     let throttle = cache.throttle.register();
     loop {
         let watcher = server.watch(tables.iter().copied().map(WatchKey::Table));

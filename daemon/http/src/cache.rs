@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use nomadd_runtime::Pool;
+use nomadd_runtime::BlockingPool;
 
 use crate::resource::{allocations, jobs};
 use crate::watch_throttle::WatchThrottle;
@@ -63,7 +63,7 @@ pub struct Cache {
     /// Limits how often blocking queries on lists are woken.
     pub(crate) throttle: WatchThrottle,
     /// The threads that scan the cluster state, separate from the async runtime's and the scheduler's.
-    pub(crate) scan_pool: Pool,
+    pub(crate) scan_pool: BlockingPool,
 }
 
 impl Default for Cache {
@@ -73,7 +73,7 @@ impl Default for Cache {
             allocations: IndexedCache::default(),
             statuses: IndexedCache::default(),
             throttle: WatchThrottle::default(),
-            scan_pool: Pool::with_threads(SCAN_THREADS),
+            scan_pool: BlockingPool::with_threads(SCAN_THREADS),
         }
     }
 }

@@ -5,14 +5,14 @@ use std::fmt::Display;
 use axum::body::Body;
 use axum::http::{Response, StatusCode, header};
 
-use crate::response::{self, Meta};
+use crate::response::{self, QueryMeta};
 
 /// A rejected or failed request.
 #[derive(Debug)]
 pub struct ApiError {
     status: StatusCode,
     message: String,
-    meta: Option<Meta>,
+    meta: Option<QueryMeta>,
 }
 
 impl ApiError {
@@ -62,7 +62,7 @@ impl ApiError {
 
     /// Adds query metadata headers, so that a client can block on a 404.
     #[must_use]
-    pub fn with_meta(mut self, meta: &Meta) -> Self {
+    pub fn with_meta(mut self, meta: &QueryMeta) -> Self {
         self.meta = Some(meta.clone());
         self
     }

@@ -144,7 +144,7 @@ impl ConnectionPool {
 }
 
 /// The outcome of forwarding.
-pub(crate) enum Dispatched {
+pub(crate) enum DispatchOutcome {
     /// This agent must serve the request.
     Local(Request<Body>),
     /// Another agent responded.
@@ -152,8 +152,8 @@ pub(crate) enum Dispatched {
 }
 
 /// Forwards a request, unless this agent serves it.
-pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<Dispatched, ApiError> {
-    let Some(forwarder) = &app.forwarder else { return Ok(Dispatched::Local(request)) };
+pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<DispatchOutcome, ApiError> {
+    let Some(forwarder) = &app.forwarder else { return Ok(DispatchOutcome::Local(request)) };
     let query = request.uri().query().unwrap_or_default();
     let hops = hop_count(request.headers());
     let (region, server_id) = (decoded_parameter(query, "region"), decoded_parameter(query, "server_id"));
@@ -167,7 +167,7 @@ pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<Dispat
         hops,
     };
     let destination = match choose_target(&info, forwarder.role(), &app.info.region) {
-        Target::Local => return Ok(Dispatched::Local(request)),
+        Target::Local => return Ok(DispatchOutcome::Local(request)),
         Target::AfterReadIndex => return serve_after_read_index(forwarder, request).await,
         Target::Leader => Destination::Leader,
         Target::AnyServer => Destination::AnyServer,
@@ -195,11 +195,11 @@ enum Destination {
 async fn serve_after_read_index(
     forwarder: &Arc<dyn Forwarder>,
     request: Request<Body>,
-) -> Result<Dispatched, ApiError> {
+) -> Result<DispatchOutcome, ApiError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match forwarder.catch_up().await {
-            Ok(()) => return Ok(Dispatched::Local(request)),
+            Ok(()) => return Ok(DispatchOutcome::Local(request)),
             Err(reason) if reason.is_retryable() && Instant::now() < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await
             }
@@ -215,8 +215,8 @@ pub(crate) async fn to_region(app: &App, region: String, req: ApiRequest, body: 
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, req.uri, req.headers);
     // The hop count restarts: the request is local to that region, so it cannot loop back.
     match deliver(app, forwarder, &Destination::Region(region), request, 0).await? {
-        Dispatched::Forwarded(response) => Ok(response),
-        Dispatched::Local(_) => Err(ApiError::internal(ForwardError::NoRegion)),
+        DispatchOutcome::Forwarded(response) => Ok(response),
+        DispatchOutcome::Local(_) => Err(ApiError::internal(ForwardError::NoRegion)),
     }
 }
 
@@ -227,8 +227,8 @@ pub(crate) async fn to_node(app: &App, id: NodeId, req: ApiRequest, body: Bytes)
     let mut request = Request::new(Body::from(body));
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, uri, req.headers);
     match dispatch(app, request).await? {
-        Dispatched::Forwarded(response) => Ok(response),
-        Dispatched::Local(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
+        DispatchOutcome::Forwarded(response) => Ok(response),
+        DispatchOutcome::Local(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
     }
 }
 
@@ -240,9 +240,9 @@ async fn deliver(
     destination: &Destination,
     mut request: Request<Body>,
     hops: u8,
-) -> Result<Dispatched, ApiError> {
-    let client_upgrade = prepare_for_forwarding(&mut request, hops);
-    let mut resend = clone_if_safe(&request).filter(|_| client_upgrade.is_none());
+) -> Result<DispatchOutcome, ApiError> {
+    let caller_upgrade = prepare_for_forwarding(&mut request, hops);
+    let mut resend = clone_if_safe(&request).filter(|_| caller_upgrade.is_none());
     let mut deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let peer = match destination {
@@ -254,14 +254,14 @@ async fn deliver(
         };
         let reason = match peer {
             Ok(Peer::Local) => {
-                if let Some(upgrade) = client_upgrade {
+                if let Some(upgrade) = caller_upgrade {
                     request.extensions_mut().insert(upgrade);
                 }
-                return Ok(Dispatched::Local(request));
+                return Ok(DispatchOutcome::Local(request));
             }
             Ok(peer) => match send(app, forwarder, destination, &peer, request).await {
                 Ok(SendOutcome::Response(response)) => {
-                    return Ok(Dispatched::Forwarded(relay_response(app, response, client_upgrade)));
+                    return Ok(DispatchOutcome::Forwarded(relay_response(app, response, caller_upgrade)));
                 }
                 Ok(SendOutcome::Unsent(unsent, reason)) => {
                     request = unsent;
@@ -386,7 +386,7 @@ async fn acquire_sender(
 /// Rewrites a received request for forwarding, and returns the caller's side of an upgrade.
 fn prepare_for_forwarding(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUpgrade> {
     let is_upgrade = request.headers().contains_key(header::UPGRADE);
-    let client_upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut *request));
+    let caller_upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut *request));
     let headers = request.headers_mut();
     // `Origin` was checked here; the next agent's configuration may not allow it.
     for name in [header::EXPECT, header::TE, header::TRAILER, header::PROXY_AUTHORIZATION, header::ORIGIN] {
@@ -403,22 +403,22 @@ fn prepare_for_forwarding(request: &mut Request<Body>, hops: u8) -> Option<hyper
     if let Some(path) = request.uri().path_and_query().cloned() {
         *request.uri_mut() = path.into();
     }
-    client_upgrade
+    caller_upgrade
 }
 
 /// Converts the peer's response. After an upgrade, it proxies bytes in both directions.
 fn relay_response(
     app: &App,
     mut response: Response<Incoming>,
-    client_upgrade: Option<hyper::upgrade::OnUpgrade>,
+    caller_upgrade: Option<hyper::upgrade::OnUpgrade>,
 ) -> Response<Body> {
-    if let (Some(client_upgrade), StatusCode::SWITCHING_PROTOCOLS) = (client_upgrade, response.status()) {
+    if let (Some(caller_upgrade), StatusCode::SWITCHING_PROTOCOLS) = (caller_upgrade, response.status()) {
         let peer_upgrade = hyper::upgrade::on(&mut response);
         app.runtime.tasks.spawn(TaskKind::Request, async move {
-            if let (Ok(client_upgrade), Ok(peer_upgrade)) = tokio::join!(client_upgrade, peer_upgrade) {
-                let (mut client_upgrade, mut peer_upgrade) = (TokioIo::new(client_upgrade), TokioIo::new(peer_upgrade));
+            if let (Ok(caller_upgrade), Ok(peer_upgrade)) = tokio::join!(caller_upgrade, peer_upgrade) {
+                let (mut caller_upgrade, mut peer_upgrade) = (TokioIo::new(caller_upgrade), TokioIo::new(peer_upgrade));
                 // Either side may close at any time, which also ends the other.
-                let _closed = tokio::io::copy_bidirectional(&mut client_upgrade, &mut peer_upgrade).await;
+                let _closed = tokio::io::copy_bidirectional(&mut caller_upgrade, &mut peer_upgrade).await;
             }
         });
         return response.map(|_| Body::empty());
@@ -446,7 +446,7 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 
 /// The node that a request refers to.
 fn node_ref(app: &App, path: &str, query: &str) -> NodeRef {
-    if route::is_action(path) {
+    if route::is_job_action(path) {
         return node_ref_for_allocation(app, parameter(query, "allocID").unwrap_or_default());
     }
     let checks_path =

@@ -40,12 +40,12 @@ pub fn has_prefix(id: &[u8; 16], prefix: &str) -> bool {
 }
 
 /// The paging token for a list sorted by ID, or by creation (`<CreateIndex>.<ID>`).
-pub fn format_token(by_id: bool, create_index: u64, id: impl std::fmt::Display) -> String {
+pub fn format_page_token(by_id: bool, create_index: u64, id: impl std::fmt::Display) -> String {
     if by_id { id.to_string() } else { format!("{create_index}.{id}") }
 }
 
 /// Parses a paging token into its sort key.
-pub fn parse_token<T: std::str::FromStr>(by_id: bool, token: &str) -> Option<(u64, T)> {
+pub fn parse_page_token<T: std::str::FromStr>(by_id: bool, token: &str) -> Option<(u64, T)> {
     if by_id {
         return Some((0, token.parse().ok()?));
     }

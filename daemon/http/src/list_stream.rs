@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stalled_reader_does_not_pin_the_state() {
+    async fn a_stalled_reader_does_not_keep_the_state_in_memory() {
         let (tasks, state) = (Tasks::new(), Arc::new(State::new()));
         let weak_state = Arc::downgrade(&state);
         let mut body = body(&tasks, state, Arc::new(vec![1]), Format::Compact, |_, _| None);

@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use nix::sys::socket::{setsockopt, sockopt};
-use nomadd_rpc::TrustStore;
+use nomadd_rpc::CaRemovalSignal;
 use nomadd_runtime::TaskKind;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,7 +29,7 @@ use tower_http::compression::predicate::{Predicate, SizeAbove};
 use crate::app::App;
 use crate::authorize::{self, Authorization};
 use crate::error::ApiError;
-use crate::forward::{self, Dispatched};
+use crate::forward::{self, DispatchOutcome};
 use crate::linger::LingeringStream;
 use crate::park::{self, ParkHandle};
 use crate::request::{ApiRequest, parse_query};
@@ -104,9 +104,9 @@ impl Listener {
     }
 }
 
-/// Returns the TLS configuration and the trusted CAs; connections close when a CA is removed. It is called per
+/// Returns the TLS configuration and a signal that closes connections when a CA is removed. It is called per
 /// connection, so reloaded certificates apply at once.
-pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<TrustStore>) + Send + Sync>;
+pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<CaRemovalSignal>) + Send + Sync>;
 
 /// Serves the API until the runtime is shut down.
 pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvider>) {
@@ -183,12 +183,12 @@ async fn serve_tls(
         let _best_effort = tokio::time::timeout(Duration::from_secs(1), reject).await;
         return;
     }
-    let (config, trust) = tls();
+    let (config, ca_removal) = tls();
     let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket);
     match tokio::time::timeout(handshake_timeout, handshake).await {
         Ok(Ok(stream)) => tokio::select! {
             () = serve_connection(stream, listener_state) => {}
-            () = trust.ca_removed() => {}
+            () = ca_removal.ca_removed() => {}
         },
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
         Err(_) => tracing::debug!("a TLS handshake timed out"),
@@ -443,9 +443,9 @@ async fn handle(
         }
     }
     let request = match forward::dispatch(app, request.map(Body::new)).await {
-        Ok(Dispatched::Local(request)) => request,
+        Ok(DispatchOutcome::Local(request)) => request,
         // A forwarded response keeps the headers of the agent that served it.
-        Ok(Dispatched::Forwarded(response)) => return response,
+        Ok(DispatchOutcome::Forwarded(response)) => return response,
         Err(error) => return error.into_response(),
     };
     let (mut parts, body) = request.into_parts();

@@ -30,21 +30,21 @@ pub struct Paging {
 impl Paging {
     /// Parses the parameters.
     pub fn from_request(req: &ApiRequest) -> Result<Self, ApiError> {
-        let filter = match req.text("filter") {
+        let filter = match req.parameter_or_empty("filter") {
             "" => None,
             text => Some(
                 Filter::parse(text)
                     .map_err(|error| ApiError::bad_request(format!("failed to create result paginator: {error}")))?,
             ),
         };
-        let per_page = match req.text("per_page") {
+        let per_page = match req.parameter_or_empty("per_page") {
             "" => 0,
             text => text
                 .parse::<u32>()
                 .map_err(|_| ApiError::bad_request("Expect a number for `per_page` query string parameter"))?
                 as usize,
         };
-        let next_token = decode_token(req.text("next_token"));
+        let next_token = decode_token(req.parameter_or_empty("next_token"));
         Ok(Self { filter, per_page, next_token, reverse: req.flag("reverse")? })
     }
 

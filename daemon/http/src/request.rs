@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::authorize::{Authorization, Scope};
+use crate::authorize::{Authorization, NamespaceFilter};
 use crate::error::ApiError;
 use crate::park::ParkHandle;
 use crate::route::Access;
@@ -69,7 +69,7 @@ impl ApiRequest {
         self.parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
     /// A parameter's value, "" when it is absent.
-    pub fn text(&self, name: &str) -> &str {
+    pub fn parameter_or_empty(&self, name: &str) -> &str {
         self.parameter(name).unwrap_or_default()
     }
     /// A boolean parameter: false if absent, true if present without a value.
@@ -116,14 +116,14 @@ impl ApiRequest {
 
     /// The namespace that the request names, or `default`.
     pub fn namespace(&self) -> SharedStr {
-        match self.text("namespace") {
+        match self.parameter_or_empty("namespace") {
             "" => SharedStr::from("default"),
             namespace => SharedStr::from(namespace),
         }
     }
     /// The namespaces that a list covers.
-    pub fn scope(&self) -> Scope {
-        Scope::new(self.namespace(), self.rule, &self.authorization)
+    pub fn namespace_filter(&self) -> NamespaceFilter {
+        NamespaceFilter::new(self.namespace(), self.rule, &self.authorization)
     }
     /// The namespace of a write: the parameter, else the body's, else `default`.
     pub fn namespace_for(&self, body_namespace: Option<&str>) -> SharedStr {
@@ -135,14 +135,14 @@ impl ApiRequest {
     }
     /// The index that a blocking query waits to exceed; 0 does not block.
     pub fn min_index(&self) -> Result<u64, ApiError> {
-        match self.text("index") {
+        match self.parameter_or_empty("index") {
             "" => Ok(0),
             text => text.parse().map_err(|_| ApiError::bad_request("Invalid index")),
         }
     }
     /// How long a blocking query waits.
     pub fn wait_time(&self) -> Result<Duration, ApiError> {
-        match self.text("wait") {
+        match self.parameter_or_empty("wait") {
             "" => Ok(MAX_WAIT),
             text => {
                 let duration =

@@ -22,7 +22,7 @@ pub type ApiResult = Result<Response<Body>, ApiError>;
 
 /// The query metadata of a read, sent as `X-Nomad-*` headers.
 #[derive(Clone, Debug, Default)]
-pub struct Meta {
+pub struct QueryMeta {
     /// The index of the data that was read.
     pub index: u64,
     /// The lowest index to report; see [`min_index`].
@@ -36,7 +36,7 @@ pub struct Meta {
     pub next_token: Option<String>,
 }
 
-impl Meta {
+impl QueryMeta {
     /// The metadata for a read of this server's state at `index`.
     pub fn new(server: &Server, req: &ApiRequest, index: u64) -> Self {
         let last_contact = if req.is_stale() { server.raft().last_contact() } else { Duration::ZERO };
@@ -69,14 +69,14 @@ fn min_index(path: &str) -> u64 {
 }
 
 /// A JSON response with the query metadata headers.
-pub fn for_read<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
+pub fn for_read<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryMeta, body: &T) -> ApiResult {
     let mut response = json(req, body)?;
     set_meta_headers(&mut response, meta);
     Ok(response)
 }
 
 /// Sets the query metadata headers.
-pub(crate) fn set_meta_headers(response: &mut Response<Body>, meta: &Meta) {
+pub(crate) fn set_meta_headers(response: &mut Response<Body>, meta: &QueryMeta) {
     let headers = response.headers_mut();
     headers.insert(INDEX_HEADER, HeaderValue::from(meta.reported_index()));
     headers.insert(KNOWN_LEADER_HEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
@@ -118,7 +118,7 @@ pub fn for_write_with_index<T: Serialize + ?Sized>(req: &ApiRequest, index: u64,
 }
 
 /// Like [`for_read`], with the query metadata also in the body.
-pub fn for_read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, body: &T) -> ApiResult {
+pub fn for_read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryMeta, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), meta.reported_index().into());
@@ -130,7 +130,7 @@ pub fn for_read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &Meta, 
 }
 
 /// Like [`for_read`], for JSON that is already serialized.
-pub fn for_read_bytes(meta: &Meta, bytes: impl Into<Body>) -> ApiResult {
+pub fn for_read_bytes(meta: &QueryMeta, bytes: impl Into<Body>) -> ApiResult {
     let mut response = json_bytes(bytes);
     set_meta_headers(&mut response, meta);
     Ok(response)

@@ -9,7 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::LazyLock;
 
-pub use access::{Access, AnyOf, Object};
+pub use access::{Access, AnyOfCapabilities, ObjectKind};
 use axum::http::Method;
 use pattern::{Captures, Pattern, Segments};
 pub use table::ROUTES;
@@ -54,7 +54,7 @@ pub enum ServedBy {
     /// Reads by any server that has caught up with the leader's log, writes by the leader.
     State,
     /// Like a read of `State`, for every method: the route changes nothing even on PUT or POST.
-    Query,
+    ReadOnlyQuery,
     /// The leader, unless it is a read that accepts stale data.
     LeaderUnlessStale,
     /// The leader.
@@ -80,7 +80,7 @@ fn index_key<'a>(first: Option<&'a str>, second: Option<&'a str>) -> (&'a str, &
 }
 
 /// Whether an undecoded path runs a job action.
-pub(crate) fn is_action(raw_path: &str) -> bool {
+pub(crate) fn is_job_action(raw_path: &str) -> bool {
     raw_path.starts_with("/v1/job/") && raw_path.ends_with("/action")
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiRes
     let Some(guard) = authorize::enforce(app, &mut req, rule, captures[0]).await? else {
         return (route.handler)(app, req, captures).await;
     };
-    let may_wait = (req.is_get() || route.served_by == ServedBy::Query) && req.parameter("index").is_some();
+    let may_wait = (req.is_get() || route.served_by == ServedBy::ReadOnlyQuery) && req.parameter("index").is_some();
     let response = (route.handler)(app, req, captures).await?;
     if may_wait {
         guard.recheck().await?;

@@ -93,7 +93,8 @@ pub fn choose_target<'a>(info: &RequestInfo<'a>, role: AgentRole, local_region: 
     if !info.region.is_empty() && info.region != local_region {
         return if is_client { Target::AnyServer } else { Target::Region(info.region) };
     }
-    let is_read = served_by == ServedBy::Query || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    let is_read =
+        served_by == ServedBy::ReadOnlyQuery || matches!(*info.method, Method::GET | Method::HEAD | Method::OPTIONS);
     match served_by {
         ServedBy::Node => node_target(info, is_client),
         _ if is_client => Target::AnyServer,
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(
+    fn assert_targets(
         info: RequestInfo<'_>,
         standalone: Target<'_>,
         leader: Target<'_>,
@@ -152,31 +153,43 @@ mod tests {
     #[test]
     fn writes_go_to_the_leader_and_reads_wait_for_the_read_index() {
         use Target::{AfterReadIndex, AnyServer, Leader, Local};
-        check(info(&Method::PUT, "/v1/jobs"), Local, Local, Leader, AnyServer);
-        check(info(&Method::DELETE, "/v1/job/a/b"), Local, Local, Leader, AnyServer);
-        check(info(&Method::GET, "/v1/jobs"), Local, AfterReadIndex, AfterReadIndex, AnyServer);
-        check(RequestInfo { stale: true, ..info(&Method::GET, "/v1/jobs") }, Local, Local, Local, AnyServer);
-        check(info(&Method::POST, "/v1/search"), Local, AfterReadIndex, AfterReadIndex, AnyServer);
-        check(info(&Method::GET, "/v1/operator/snapshot"), Local, Local, Leader, AnyServer);
-        check(info(&Method::GET, "/v1/status/leader"), Local, Local, Local, AnyServer);
+        assert_targets(info(&Method::PUT, "/v1/jobs"), Local, Local, Leader, AnyServer);
+        assert_targets(info(&Method::DELETE, "/v1/job/a/b"), Local, Local, Leader, AnyServer);
+        assert_targets(info(&Method::GET, "/v1/jobs"), Local, AfterReadIndex, AfterReadIndex, AnyServer);
+        assert_targets(RequestInfo { stale: true, ..info(&Method::GET, "/v1/jobs") }, Local, Local, Local, AnyServer);
+        assert_targets(info(&Method::POST, "/v1/search"), Local, AfterReadIndex, AfterReadIndex, AnyServer);
+        assert_targets(info(&Method::GET, "/v1/operator/snapshot"), Local, Local, Leader, AnyServer);
+        assert_targets(info(&Method::GET, "/v1/status/leader"), Local, Local, Local, AnyServer);
     }
 
     #[test]
     fn agent_routes_are_local_and_node_routes_go_to_the_node() {
         use Target::{AnyServer, Local, Node, Server};
-        check(info(&Method::GET, "/v1/agent/self"), Local, Local, Local, Local);
-        check(info(&Method::GET, "/v1/agent/members"), Local, Local, Local, AnyServer);
-        check(info(&Method::GET, "/ui/"), Local, Local, Local, Local);
+        assert_targets(info(&Method::GET, "/v1/agent/self"), Local, Local, Local, Local);
+        assert_targets(info(&Method::GET, "/v1/agent/members"), Local, Local, Local, AnyServer);
+        assert_targets(info(&Method::GET, "/ui/"), Local, Local, Local, Local);
         let logs = info(&Method::GET, "/v1/client/fs/logs/x");
-        check(RequestInfo { node_ref: NodeRef::ThisNode, ..logs }, Local, Local, Local, Local);
-        check(RequestInfo { node_ref: NodeRef::Node(NODE), ..logs }, Node(NODE), Node(NODE), Node(NODE), AnyServer);
-        check(RequestInfo { node_ref: NodeRef::UnknownAllocation, ..logs }, Local, Local, Local, AnyServer);
-        check(RequestInfo { node_ref: NodeRef::UnknownAllocation, hops: 2, ..logs }, Local, Local, Local, Local);
+        assert_targets(RequestInfo { node_ref: NodeRef::ThisNode, ..logs }, Local, Local, Local, Local);
+        assert_targets(
+            RequestInfo { node_ref: NodeRef::Node(NODE), ..logs },
+            Node(NODE),
+            Node(NODE),
+            Node(NODE),
+            AnyServer,
+        );
+        assert_targets(RequestInfo { node_ref: NodeRef::UnknownAllocation, ..logs }, Local, Local, Local, AnyServer);
+        assert_targets(
+            RequestInfo { node_ref: NodeRef::UnknownAllocation, hops: 2, ..logs },
+            Local,
+            Local,
+            Local,
+            Local,
+        );
         for path in ["/v1/agent/monitor", "/v1/metrics"] {
             let to_leader = RequestInfo { server_id: "leader", ..info(&Method::GET, path) };
-            check(to_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
+            assert_targets(to_leader, Server("leader"), Server("leader"), Server("leader"), AnyServer);
             let to_node = RequestInfo { node_ref: NodeRef::Node(NODE), ..info(&Method::GET, path) };
-            check(to_node, Node(NODE), Node(NODE), Node(NODE), AnyServer);
+            assert_targets(to_node, Node(NODE), Node(NODE), Node(NODE), AnyServer);
         }
     }
 
@@ -185,8 +198,8 @@ mod tests {
         use Target::{AfterReadIndex, AnyServer, Local, Region};
         let jobs = info(&Method::GET, "/v1/jobs");
         let eu = RequestInfo { region: "eu", ..jobs };
-        check(eu, Region("eu"), Region("eu"), Region("eu"), AnyServer);
+        assert_targets(eu, Region("eu"), Region("eu"), Region("eu"), AnyServer);
         let same_region = RequestInfo { region: "global", ..jobs };
-        check(same_region, Local, AfterReadIndex, AfterReadIndex, AnyServer);
+        assert_targets(same_region, Local, AfterReadIndex, AfterReadIndex, AnyServer);
     }
 }

@@ -18,7 +18,7 @@ pub fn summary(summary: &JobSummary) -> JobSummary {
 }
 
 /// A job in a list.
-pub fn job_stub(state: &State, job: &Job, with_meta: bool) -> JobListStub {
+pub fn job_stub(state: &State, job: &Job, include_job_meta: bool) -> JobListStub {
     let summary = state.job_summary(&job.namespace, &job.id).map(|stored| summary(stored));
     JobListStub {
         create_index: job.create_index as i64 as u64,
@@ -26,7 +26,7 @@ pub fn job_stub(state: &State, job: &Job, with_meta: bool) -> JobListStub {
         id: job.id.clone(),
         job_modify_index: job.job_modify_index,
         job_summary: summary,
-        meta: if with_meta { job.meta.clone() } else { Default::default() },
+        meta: if include_job_meta { job.meta.clone() } else { Default::default() },
         modify_index: job.modify_index,
         multiregion: job.multiregion.clone(),
         name: job.name.clone(),

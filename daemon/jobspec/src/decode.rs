@@ -10,19 +10,19 @@ mod map;
 use std::collections::BTreeMap;
 
 use dynamic::DynamicBlock;
-use nomadd_text::nearest;
+use nomadd_text::closest_match;
 use serde_json::Value as Json;
 
 use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::{ALREADY_REPORTED, Evaluator, Scope};
 use crate::node::{Field, Node};
 use crate::rules;
-use crate::schema::{BlockSchema, Cardinality, Content, Kind, Schema};
+use crate::schema::{ArgumentType, BlockSchema, Cardinality, Content, Schema};
 use crate::source::{File, Span};
 use crate::tree::{Attribute, Block, Body, Item, Label};
 
 /// Decoding stops after this many errors.
-const MAX_PROBLEMS: usize = 50;
+const MAX_ERRORS: usize = 50;
 
 /// The syntax of the file, which determines what is tolerated.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) struct BlockInstance<'t> {
     pub kind: &'t str,
     pub kind_span: Span,
     pub header_span: Span,
-    pub brace: Span,
+    pub brace_span: Span,
     pub labels: Vec<Label>,
     pub body: &'t Body,
 }
@@ -57,7 +57,7 @@ impl<'t> BlockInstance<'t> {
             kind: &block.kind,
             kind_span: block.kind_span,
             header_span: block.header_span(),
-            brace: block.brace_span,
+            brace_span: block.brace_span,
             labels: block.labels.clone(),
             body: &block.body,
         }
@@ -75,7 +75,7 @@ impl Decoder<'_, '_> {
     }
 
     fn is_at_error_limit(&self) -> bool {
-        self.diagnostics.len() >= MAX_PROBLEMS
+        self.diagnostics.len() >= MAX_ERRORS
     }
 
     /// Decodes the contents of a block that has a schema.
@@ -111,7 +111,7 @@ impl Decoder<'_, '_> {
         } else if block.labels.len() < expected {
             let kind = block.kind;
             let detail = format!("All {kind} blocks must have {expected} labels ({names}).");
-            self.report(RawDiagnostic::new(block.brace, format!("Missing name for {kind}"), detail));
+            self.report(RawDiagnostic::new(block.brace_span, format!("Missing name for {kind}"), detail));
         }
         for (api_name, label) in schema.labels.iter().zip(&block.labels) {
             node.set(api_name, Json::String(label.text.clone()));
@@ -196,9 +196,10 @@ impl Decoder<'_, '_> {
         let mut detail = format!("An argument named {name:?} is not expected here.");
         if schema.block(name).is_some() {
             detail.push_str(&format!(" Did you mean to define a block of type {name:?}?"));
-        } else if let Some(suggestion) = nearest(name, schema.arguments.iter().map(|argument| argument.hcl_name)) {
+        } else if let Some(suggestion) = closest_match(name, schema.arguments.iter().map(|argument| argument.hcl_name))
+        {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
-        } else if let Some(suggestion) = nearest(name, schema.blocks.iter().map(|block| block.hcl_name)) {
+        } else if let Some(suggestion) = closest_match(name, schema.blocks.iter().map(|block| block.hcl_name)) {
             detail.push_str(&format!(" Did you mean to define a block of type {suggestion:?}?"));
         }
         self.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
@@ -210,7 +211,7 @@ impl Decoder<'_, '_> {
             detail.push_str(&format!(
                 " Did you mean to define argument {kind:?}? If so, use the equals sign to assign it a value."
             ));
-        } else if let Some(suggestion) = nearest(kind, schema.blocks.iter().map(|block| block.hcl_name)) {
+        } else if let Some(suggestion) = closest_match(kind, schema.blocks.iter().map(|block| block.hcl_name)) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
         self.report(RawDiagnostic::new(span, "Unsupported block type", detail));
@@ -228,7 +229,7 @@ impl Decoder<'_, '_> {
         let Some(nested) = schema.block(block.kind) else {
             let argument = schema
                 .argument(block.kind)
-                .filter(|argument| self.dialect == Dialect::Hcl1 && argument.kind == Kind::TextMap);
+                .filter(|argument| self.dialect == Dialect::Hcl1 && argument.kind == ArgumentType::TextMap);
             return match argument {
                 Some(argument) => {
                     let map = self.decode_text_map(block.body, scope);

@@ -113,7 +113,7 @@ pub(crate) struct Evaluator<'a> {
     pub variables: RefCell<Option<Value>>,
     pub locals: RefCell<Option<BTreeMap<String, Local<'a>>>>,
     /// Errors inside of `locals` blocks, reported once.
-    pub local_problems: RefCell<Vec<RawDiagnostic>>,
+    pub local_diagnostics: RefCell<Vec<RawDiagnostic>>,
     depth: Cell<u32>,
 }
 
@@ -127,7 +127,7 @@ impl<'a> Evaluator<'a> {
             unknown_names: Cell::new(UnknownNamePolicy::KeepAsText),
             variables: RefCell::new(None),
             locals: RefCell::new(None),
-            local_problems: RefCell::new(Vec::new()),
+            local_diagnostics: RefCell::new(Vec::new()),
             depth: Cell::new(0),
         }
     }

@@ -19,7 +19,7 @@ use std::sync::{Arc, LazyLock};
 #[cfg(test)]
 pub(crate) use encoding::to_json_string;
 
-use nomadd_text::nearest;
+use nomadd_text::closest_match;
 
 use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::evaluate::{Evaluator, FunctionContext, Scope};
@@ -57,7 +57,7 @@ impl From<&str> for FunctionError {
     }
 }
 
-static TABLE: LazyLock<BTreeMap<&'static str, &'static Function>> = LazyLock::new(|| {
+static FUNCTIONS_BY_NAME: LazyLock<BTreeMap<&'static str, &'static Function>> = LazyLock::new(|| {
     let families = [
         collection::FUNCTIONS,
         crypto::FUNCTIONS,
@@ -77,7 +77,7 @@ const LAZY_FUNCTIONS: [&str; 3] = ["can", "convert", "try"];
 
 /// Returns the names of all functions, sorted.
 pub fn names() -> Vec<&'static str> {
-    let mut names: Vec<_> = TABLE.keys().copied().chain(LAZY_FUNCTIONS).collect();
+    let mut names: Vec<_> = FUNCTIONS_BY_NAME.keys().copied().chain(LAZY_FUNCTIONS).collect();
     names.sort_unstable();
     names
 }
@@ -157,9 +157,9 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     if LAZY_FUNCTIONS.contains(&call.name.as_str()) {
         return call_lazy(evaluator, call, span, scope);
     }
-    let Some(function) = TABLE.get(call.name.as_str()) else {
+    let Some(function) = FUNCTIONS_BY_NAME.get(call.name.as_str()) else {
         let mut detail = format!("There is no function named {:?}.", call.name);
-        if let Some(suggestion) = nearest(&call.name, names()) {
+        if let Some(suggestion) = closest_match(&call.name, names()) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
         return Err(RawDiagnostic::new(call.name_span, "Call to unknown function", detail));
@@ -228,9 +228,9 @@ fn check_argument_count(function: &Function, call: &Call, actual: usize, span: S
 
 fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     let try_evaluate = |argument| {
-        let problem_count = evaluator.local_problems.borrow().len();
+        let diagnostic_count = evaluator.local_diagnostics.borrow().len();
         let result = evaluator.evaluate(argument, scope);
-        evaluator.undo_local_problems(problem_count);
+        evaluator.discard_local_diagnostics(diagnostic_count);
         result.or_else(|diagnostic| evaluator.charge_budget(span, SUPPRESSED_ERROR_COST).and(Err(diagnostic)))
     };
     let fail = |detail: &str| {

@@ -36,7 +36,7 @@ use diagnostic::RawDiagnostic;
 pub use diagnostic::{Diagnostic, Errors};
 use evaluate::{Evaluator, Scope};
 pub use functions::names as function_names;
-pub use locate::{TaskError, locate};
+pub use locate::{TaskError, locate_task_errors};
 use node::Node;
 use source::{File, Span};
 use tree::{Body, Item};
@@ -45,7 +45,7 @@ use tree::{Body, Item};
 pub const SIZE_LIMIT: usize = 8 << 20;
 
 /// The number of user-defined names that are compared with a misspelt one. It bounds the cost of an error in a loop.
-const MAX_CANDIDATES: usize = 200;
+const MAX_SUGGESTION_CANDIDATES: usize = 200;
 
 /// The maximum size of a value, and therefore of a file read by `file()`, in bytes.
 pub use value::SIZE_LIMIT as VALUE_LIMIT;
@@ -110,7 +110,7 @@ pub trait Files {
 pub struct Options<'a> {
     pub variables: Variables,
     /// Whether a value for a variable that the file does not declare is an error, not a warning.
-    pub strict: bool,
+    pub rejects_undeclared_variables: bool,
     pub dialect: Dialect,
     /// File access. With `None`, file functions fail.
     pub files: Option<&'a dyn Files>,
@@ -142,7 +142,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<ParsedJob, Err
     }
     let text = &*nomadd_text::normalize(source.text);
     let file = File::new(source.name, text);
-    let to_errors = |diagnostic| Errors::from(Diagnostic::from_problem(&file, diagnostic));
+    let to_errors = |diagnostic| Errors::from(Diagnostic::from_raw(&file, diagnostic));
     if options.dialect == Dialect::Hcl1 {
         return evaluate(&hcl1::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Hcl1, options);
     }
@@ -207,19 +207,19 @@ fn evaluate(
     let job = decode_job(body, &mut decoder);
     let Decoder { mut diagnostics, warnings: decoder_warnings, dialect, .. } = decoder;
     warnings.extend(decoder_warnings);
-    diagnostics.append(&mut evaluator.local_problems.borrow_mut());
+    diagnostics.append(&mut evaluator.local_diagnostics.borrow_mut());
     if diagnostics.is_empty() {
         // Unused locals are evaluated too, but only if the job has no errors that theirs could hide.
         let names: Vec<String> = evaluator.locals.borrow().iter().flat_map(|locals| locals.keys().cloned()).collect();
         for name in names {
             let _ = evaluator.local_value(&name, Span::default());
         }
-        diagnostics.append(&mut evaluator.local_problems.borrow_mut());
+        diagnostics.append(&mut evaluator.local_diagnostics.borrow_mut());
     }
     diagnostics.sort_by_key(|diagnostic| diagnostic.span);
     diagnostics.dedup_by(|a, b| a.span == b.span && a.summary == b.summary && a.detail == b.detail);
     let to_errors = |diagnostics: Vec<RawDiagnostic>| {
-        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_problem(file, diagnostic)).collect())
+        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_raw(file, diagnostic)).collect())
     };
     let mut job = match job {
         Ok(job) if diagnostics.is_empty() => job,
@@ -231,7 +231,7 @@ fn evaluate(
     let mut block_positions = BTreeMap::new();
     let json = job.into_json(file, "", &mut block_positions);
     let job: Job = serde_json::from_value(json).map_err(|error| {
-        Errors::from(Diagnostic::from_problem(
+        Errors::from(Diagnostic::from_raw(
             file,
             RawDiagnostic::new(span, "Unsuitable value", format!("This job cannot be read: {error}.")),
         ))

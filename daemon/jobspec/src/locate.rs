@@ -21,7 +21,7 @@ pub struct TaskError<'a> {
 
 /// Returns the errors as diagnostics in a file that `parse` has accepted. A missing or ambiguous key gets the position
 /// of its enclosing block. An error whose task cannot be identified is omitted.
-pub fn locate(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
+pub fn locate_task_errors(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
     let text = &*nomadd_text::normalize(source.text);
     let body = match json_body::is_json(text) {
         true => json_body::parse_body(text),
@@ -32,7 +32,7 @@ pub fn locate(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
     let file = File::new(source.name, text);
     let diagnostics = errors.iter().filter_map(|error| {
         let span = find_span(&body, error)?;
-        Some(Diagnostic::from_problem(&file, RawDiagnostic::new(span, "Invalid task", error.message)))
+        Some(Diagnostic::from_raw(&file, RawDiagnostic::new(span, "Invalid task", error.message)))
     });
     Errors(diagnostics.collect())
 }

@@ -13,7 +13,7 @@ use crate::schema::BlockSchema;
 pub(crate) fn apply_block_rules(schema: &BlockSchema, block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     match schema.api_name {
         "Constraints" | "Affinities" => expand_operator_shorthand(node),
-        "Networks" => reserve_ports(node),
+        "Networks" => move_static_ports_to_reserved(node),
         "Vault" => {
             node.set_default("Env", Json::Bool(true));
             node.set_default("DisableFile", Json::Bool(false));
@@ -62,7 +62,7 @@ fn expand_operator_shorthand(node: &mut Node) {
 }
 
 /// Moves ports with a static number to the reserved ports.
-fn reserve_ports(node: &mut Node) {
+fn move_static_ports_to_reserved(node: &mut Node) {
     let mut reserved = node.take_blocks("ReservedPorts");
     let mut dynamic = Vec::new();
     for port in node.take_blocks("DynamicPorts") {

@@ -12,7 +12,7 @@ pub(crate) use job::FILE;
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ArgumentType {
     Text,
     Bool,
     Integer,
@@ -28,7 +28,7 @@ pub(crate) enum Kind {
 pub(crate) struct Argument {
     pub hcl_name: &'static str,
     pub api_name: &'static str,
-    pub kind: Kind,
+    pub kind: ArgumentType,
     pub required: bool,
 }
 
@@ -104,36 +104,36 @@ const fn labelled(
     Schema { labels, arguments, blocks, obsolete: &[] }
 }
 
-const fn argument(hcl_name: &'static str, api_name: &'static str, kind: Kind) -> Argument {
+const fn argument(hcl_name: &'static str, api_name: &'static str, kind: ArgumentType) -> Argument {
     Argument { hcl_name, api_name, kind, required: false }
 }
 
 const fn text(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::Text)
+    argument(hcl, api, ArgumentType::Text)
 }
 
 const fn bool(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::Bool)
+    argument(hcl, api, ArgumentType::Bool)
 }
 
 const fn integer(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::Integer)
+    argument(hcl, api, ArgumentType::Integer)
 }
 
 const fn unsigned(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::Unsigned)
+    argument(hcl, api, ArgumentType::Unsigned)
 }
 
 const fn duration(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::Duration)
+    argument(hcl, api, ArgumentType::Duration)
 }
 
 const fn text_list(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::TextList)
+    argument(hcl, api, ArgumentType::TextList)
 }
 
 const fn text_map(hcl: &'static str, api: &'static str) -> Argument {
-    argument(hcl, api, Kind::TextMap)
+    argument(hcl, api, ArgumentType::TextMap)
 }
 
 const fn required(mut argument: Argument) -> Argument {

@@ -20,11 +20,11 @@ pub enum Type {
     Set(Box<Type>),
     Map(Box<Type>),
     Tuple(Vec<Type>),
-    Object(BTreeMap<Arc<str>, Field>),
+    Object(BTreeMap<Arc<str>, ObjectAttribute>),
 }
 
 #[derive(Clone, Debug)]
-pub struct Field {
+pub struct ObjectAttribute {
     value_type: Type,
     /// `optional(type)` or `optional(type, default)`.
     default: Option<Value>,
@@ -100,7 +100,9 @@ impl Type {
                     "object" => match &argument.kind {
                         Kind::Object(items) => {
                             let fields = items.iter().map(|(key, type_expression)| match &key.kind {
-                                Kind::Text(name) => Ok((Arc::clone(name), Field::parse(type_expression, evaluator)?)),
+                                Kind::Text(name) => {
+                                    Ok((Arc::clone(name), ObjectAttribute::parse(type_expression, evaluator)?))
+                                }
                                 _ => Err(RawDiagnostic::new(
                                     key.span,
                                     "Invalid type specification",
@@ -239,7 +241,7 @@ impl Type {
     }
 }
 
-impl Field {
+impl ObjectAttribute {
     fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
         if let Kind::Call(call) = &expression.kind
             && call.name == "optional"

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_text::nearest;
+use nomadd_text::closest_match;
 
 use crate::diagnostic::{Diagnostic, RawDiagnostic};
 use crate::evaluate::{Evaluator, Local, LocalState, Scope, UnknownNamePolicy};
@@ -50,7 +50,7 @@ pub(crate) fn resolve<'a>(
         let Item::Block(block) = item else { continue };
         match block.kind.as_str() {
             "variable" => resolver.declare(block),
-            "variables" => resolver.declare_all(block),
+            "variables" => resolver.declare_from_variables_block(block),
             "locals" => resolver.declare_locals(block, &mut locals),
             _ => {}
         }
@@ -73,7 +73,7 @@ pub(crate) fn resolve<'a>(
 
 impl<'a> Resolver<'_, 'a> {
     fn report(&mut self, diagnostic: RawDiagnostic) {
-        self.diagnostics.push(Diagnostic::from_problem(self.file, diagnostic));
+        self.diagnostics.push(Diagnostic::from_raw(self.file, diagnostic));
     }
 
     fn declare(&mut self, block: &'a Block) {
@@ -99,7 +99,7 @@ impl<'a> Resolver<'_, 'a> {
                     "description" => {}
                     name => {
                         let mut detail = format!("An argument named {name:?} is not expected here.");
-                        if let Some(suggestion) = nearest(name, ["default", "type", "description"]) {
+                        if let Some(suggestion) = closest_match(name, ["default", "type", "description"]) {
                             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
                         self.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
@@ -148,7 +148,7 @@ impl<'a> Resolver<'_, 'a> {
         result.map_err(|diagnostic| self.report(diagnostic)).ok()
     }
 
-    fn declare_all(&mut self, block: &'a Block) {
+    fn declare_from_variables_block(&mut self, block: &'a Block) {
         for item in &block.body.items {
             match item {
                 Item::Attribute(attribute) => {
@@ -210,10 +210,10 @@ impl<'a> Resolver<'_, 'a> {
             }
         }
         for (name, text) in &inputs.files {
-            self.apply_variable_file(name, text, options.strict);
+            self.apply_variable_file(name, text, options.rejects_undeclared_variables);
         }
         if !inputs.inline.trim().is_empty() {
-            self.apply_variable_file("input.vars.hcl", &inputs.inline, options.strict);
+            self.apply_variable_file("input.vars.hcl", &inputs.inline, options.rejects_undeclared_variables);
         }
         for (name, text) in &inputs.flags {
             if self.declarations.contains_key(name) {
@@ -222,7 +222,7 @@ impl<'a> Resolver<'_, 'a> {
                 let detail = format!(
                     "A {name:?} variable was passed in the command line but was not found in known variables. To declare variable {name:?}, place this block in your job file: variable {name:?} {{}}"
                 );
-                self.report_undefined("Undefined -var variable", name, detail, options.strict);
+                self.report_undefined("Undefined -var variable", name, detail, options.rejects_undeclared_variables);
             }
         }
     }
@@ -232,8 +232,9 @@ impl<'a> Resolver<'_, 'a> {
             return self.warnings.push(format!("{summary}: {detail}"));
         }
         let mut diagnostic = Diagnostic::without_position(self.file.name, summary, detail);
-        diagnostic.suggestion = nearest(name, self.declarations.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
-            .map(|suggestion| format!("did you mean {suggestion:?}?"));
+        diagnostic.suggestion =
+            closest_match(name, self.declarations.keys().map(String::as_str).take(crate::MAX_SUGGESTION_CANDIDATES))
+                .map(|suggestion| format!("did you mean {suggestion:?}?"));
         self.diagnostics.push(diagnostic);
     }
 
@@ -256,7 +257,7 @@ impl<'a> Resolver<'_, 'a> {
             Ok(value) => self.set(name, value, origin, None),
             Err(diagnostic) => {
                 let trimmed = text.trim();
-                self.diagnostics.push(Diagnostic::from_problem(&File::new(&source_name, trimmed), diagnostic));
+                self.diagnostics.push(Diagnostic::from_raw(&File::new(&source_name, trimmed), diagnostic));
             }
         }
     }
@@ -277,10 +278,8 @@ impl<'a> Resolver<'_, 'a> {
                 let span = declaration.span;
                 declaration.value = Some(Value::Null);
                 let (file, span) = location.unwrap_or((self.file, span));
-                self.diagnostics.push(Diagnostic::from_problem(
-                    file,
-                    RawDiagnostic::new(span, "Invalid value for variable", detail),
-                ));
+                self.diagnostics
+                    .push(Diagnostic::from_raw(file, RawDiagnostic::new(span, "Invalid value for variable", detail)));
             }
         }
     }
@@ -292,7 +291,7 @@ impl<'a> Resolver<'_, 'a> {
         match read_variable_file(text, self.evaluator) {
             Err(diagnostics) => self
                 .diagnostics
-                .extend(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_problem(&file, diagnostic))),
+                .extend(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_raw(&file, diagnostic))),
             Ok(values) => {
                 for (key, span, value) in values {
                     if self.declarations.contains_key(&key) {

@@ -98,7 +98,7 @@ pub fn canonicalize(mut submitted: spec::Job, defaults: &JobDefaults) -> Result<
         namespace: namespace.unwrap_or_default().into(),
         job_id: id.clone().unwrap_or_default().into(),
         job_name: name.unwrap_or_default().into(),
-        kind,
+        job_type: kind,
     };
     let region = region.filter(|region| !region.is_empty() && region != "global");
     let datacenters: Vec<SharedStr> = datacenters.unwrap_or_default().into_iter().map(SharedStr::from).collect();
@@ -163,7 +163,7 @@ struct JobContext {
     namespace: SharedStr,
     job_id: SharedStr,
     job_name: SharedStr,
-    kind: JobType,
+    job_type: JobType,
 }
 
 /// Servers keep only `stagger` and `max_parallel` of a job-level update block. The rest was merged into the groups.

@@ -16,7 +16,7 @@ use crate::spec::{JobUIConfig, ParameterizedJobConfig, SpreadTarget};
 
 pub use annotate::annotate;
 
-use object::{Kind, diff_fields, diff_scalar_block, diff_set, diff_string_set, edited_if, flatten};
+use object::{DiffType, diff_fields, diff_scalar_block, diff_set, diff_string_set, edited_if, flatten};
 
 /// Job fields that servers set, and those that are compared separately.
 const SKIPPED_JOB_FIELDS: &[&str] = &[
@@ -49,12 +49,12 @@ pub fn diff(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> JobDiff {
     let task_groups = group::diff_groups(old, new, detail);
     let objects = diff_job_objects(old, new, detail);
     let kind = match (old, new) {
-        (None, Some(_)) => Kind::Added,
-        (Some(_), None) => Kind::Deleted,
+        (None, Some(_)) => DiffType::Added,
+        (Some(_), None) => DiffType::Deleted,
         _ => edited_if(
             !job_fields.is_empty()
                 || !objects.is_empty()
-                || task_groups.iter().any(|group| group.kind != Kind::None.as_str()),
+                || task_groups.iter().any(|group| group.kind != DiffType::None.as_str()),
         ),
     };
     JobDiff { fields: job_fields, id, objects, task_groups, kind: kind.into() }

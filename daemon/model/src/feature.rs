@@ -50,8 +50,9 @@ impl TaskGroup {
             Feature::Csi => {
                 volumes().any(|volume| volume.is_csi()) || tasks().any(|task| task.csi_plugin_config.is_some())
             }
-            Feature::DynamicHostVolumes => volumes()
-                .any(|volume| !volume.is_csi() && (volume.sticky || volume.create.is_some() || volume.is_indexed())),
+            Feature::DynamicHostVolumes => volumes().any(|volume| {
+                !volume.is_csi() && (volume.sticky || volume.create.is_some() || volume.source_has_alloc_index())
+            }),
             Feature::Artifacts => tasks().any(|task| !task.artifacts.is_empty()),
             Feature::DispatchPayload => tasks().any(|task| task.dispatch_payload.is_some()),
             Feature::Actions => tasks().any(|task| !task.actions.is_empty()),

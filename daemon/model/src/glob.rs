@@ -2,15 +2,15 @@
 
 /// Whether a pattern in which `*` stands for any text matches a name.
 pub fn glob(pattern: &str, name: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
-    let Some(mut name) = name.strip_prefix(head) else { return false };
+    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == name };
+    let Some(mut name) = name.strip_prefix(prefix) else { return false };
     let mut parts: Vec<&str> = rest.split('*').collect();
-    let tail = parts.pop().unwrap_or_default();
+    let suffix = parts.pop().unwrap_or_default();
     for part in parts {
         let Some(position) = name.find(part) else { return false };
         name = &name[position + part.len()..];
     }
-    name.ends_with(tail)
+    name.ends_with(suffix)
 }
 
 #[cfg(test)]

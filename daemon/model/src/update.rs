@@ -238,11 +238,11 @@ fn connect_updated(a: &[Service], b: &[Service]) -> bool {
         let Some(other_connect) = &other.connect else { return true };
         service.port_label != other.port_label
             || service.cluster != other.cluster
-            || mesh_updated(connect, other_connect)
+            || connect_block_updated(connect, other_connect)
     })
 }
 
-fn mesh_updated(a: &ConsulConnect, b: &ConsulConnect) -> bool {
+fn connect_block_updated(a: &ConsulConnect, b: &ConsulConnect) -> bool {
     let ConsulConnect { native, gateway, sidecar_service, sidecar_task } = a;
     let port = |connect: &ConsulConnect| connect.sidecar_service.as_ref().map(|sidecar| sidecar.port.clone());
     *native != b.native

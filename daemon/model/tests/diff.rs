@@ -14,7 +14,7 @@ use nomadd_model::diff::{Detail, annotate, diff};
 use nomadd_model::{Job, JobDiff, PlanAnnotations};
 use serde_json::{Value, json};
 
-fn canonical(submitted: &Value) -> Job {
+fn job_with_defaults(submitted: &Value) -> Job {
     canonicalize(serde_json::from_value(submitted.clone()).unwrap(), &JobDefaults::default()).unwrap()
 }
 
@@ -22,7 +22,7 @@ fn canonical(submitted: &Value) -> Job {
 fn planned_diff(base: &Job, path: &str) -> Option<(Value, Value)> {
     let (request, response) = peer::read_exchange(path)?;
     let annotations: PlanAnnotations = serde_json::from_value(response["Annotations"].clone()).unwrap();
-    let mut diff = diff(Some(base), Some(&canonical(&request["Job"])), Detail::Context);
+    let mut diff = diff(Some(base), Some(&job_with_defaults(&request["Job"])), Detail::Context);
     annotate(&mut diff, Some(&annotations));
     Some((serde_json::to_value(&diff).unwrap(), response["Diff"].clone()))
 }
@@ -31,7 +31,7 @@ fn planned_diff(base: &Job, path: &str) -> Option<(Value, Value)> {
 fn plan_diffs_match_the_recordings() {
     let Some((mut request, _)) = peer::read_exchange("plan/plan-priority.http") else { return };
     request["Job"]["Priority"] = Value::Null;
-    let base = canonical(&request["Job"]);
+    let base = job_with_defaults(&request["Job"]);
     for name in [
         "constraint-added",
         "count",
@@ -54,7 +54,7 @@ fn plan_diffs_match_the_recordings() {
         assert_eq!(actual, recorded, "{name}");
     }
     let (request, _) = peer::read_exchange("job/plan-nochange.http").unwrap();
-    let base = canonical(&request["Job"]);
+    let base = job_with_defaults(&request["Job"]);
     for name in ["nochange", "count", "destructive"] {
         let (actual, recorded) = planned_diff(&base, &format!("job/plan-{name}.http")).unwrap();
         assert_eq!(actual, recorded, "{name}");
@@ -82,7 +82,7 @@ fn golden_jobs_diff_as_unchanged_added_or_deleted() {
         |name: &str| -> Value { serde_json::from_slice(&std::fs::read(directory.join(name)).unwrap()).unwrap() };
     let mut previous: Option<Job> = None;
     for golden in read_json("manifest.json").as_array().unwrap().iter().filter_map(|entry| entry["golden"].as_str()) {
-        let job = canonical(&read_json(golden));
+        let job = job_with_defaults(&read_json(golden));
         let unchanged = diff(Some(&job), Some(&job), Detail::Context);
         assert_eq!(
             (unchanged.kind.as_str(), unchanged.fields.len(), unchanged.objects.len()),
@@ -114,7 +114,7 @@ fn job_with(change: impl FnOnce(&mut Value)) -> Job {
         {"Name": "b", "PortLabel": "p"}],
         "Tasks": [{"Name": "t", "Driver": "raw_exec", "Config": {"command": "x", "map": [{"k": 1}]}}]}]});
     change(&mut job);
-    canonical(&job)
+    job_with_defaults(&job)
 }
 
 type NamesAndTypes = Vec<(String, String)>;

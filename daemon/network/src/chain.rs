@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::configuration::{Configuration, plugin_type};
+use crate::configuration::{CniConfig, plugin_type};
 use crate::namespace;
 use crate::plugin::{self, PluginEnv, PluginError, PortMapping};
 
@@ -38,7 +38,7 @@ pub struct Plugins {
 
 impl Plugins {
     /// Checks that all plugins of a network are installed.
-    pub fn check_installed(&self, configuration: &Configuration) -> Result<(), PluginError> {
+    pub fn check_installed(&self, configuration: &CniConfig) -> Result<(), PluginError> {
         configuration
             .plugins
             .iter()
@@ -49,17 +49,17 @@ impl Plugins {
     /// once, because the earlier plugins need it for `DEL`.
     pub async fn add(
         &self,
-        configuration: &Configuration,
+        configuration: &CniConfig,
         plugin: &Map<String, Value>,
         runtime_conf: &RuntimeConf,
-        previous: &Value,
+        previous_result: &Value,
     ) -> Result<Value, PluginError> {
         let binary = plugin::find(&self.directories, plugin_type(plugin))?;
-        let input = plugin_input(configuration, plugin, runtime_conf, previous);
+        let input = plugin_input(configuration, plugin, runtime_conf, previous_result);
         let stdout_bytes = self.call(&binary, "ADD", runtime_conf, &runtime_conf.namespace, &input).await?;
         // A plugin at the end of a chain may print nothing, which keeps the previous result.
         if stdout_bytes.iter().all(u8::is_ascii_whitespace) {
-            return Ok(previous.clone());
+            return Ok(previous_result.clone());
         }
         serde_json::from_slice(&stdout_bytes).map_err(|error| PluginError::InvalidResult {
             name: plugin_type(plugin).to_owned(),
@@ -71,7 +71,7 @@ impl Plugins {
     /// successful `ADD` result.
     pub async fn del(
         &self,
-        configuration: &Configuration,
+        configuration: &CniConfig,
         runtime_conf: &RuntimeConf,
         result: &Value,
     ) -> Result<(), PluginError> {
@@ -109,7 +109,7 @@ impl Plugins {
             container_id: &runtime_conf.id,
             namespace,
             interface: INTERFACE,
-            arguments: &runtime_conf.cni_args,
+            cni_args: &runtime_conf.cni_args,
             cni_path: &cni_path,
         };
         plugin::call(binary, &env, input, self.timeout).await
@@ -118,10 +118,10 @@ impl Plugins {
 
 /// Builds the JSON input of one plugin.
 fn plugin_input(
-    configuration: &Configuration,
+    configuration: &CniConfig,
     plugin: &Map<String, Value>,
     runtime_conf: &RuntimeConf,
-    previous: &Value,
+    previous_result: &Value,
 ) -> Value {
     let mut input = plugin.clone();
     input.insert("cniVersion".to_owned(), json!(configuration.version));
@@ -135,8 +135,8 @@ fn plugin_input(
     if !runtime_config.is_empty() {
         input.insert("runtimeConfig".to_owned(), Value::Object(runtime_config));
     }
-    if !previous.is_null() {
-        input.insert("prevResult".to_owned(), previous.clone());
+    if !previous_result.is_null() {
+        input.insert("prevResult".to_owned(), previous_result.clone());
     }
     Value::Object(input)
 }
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn only_plugins_with_the_port_mappings_capability_get_ports() {
-        let configuration = Configuration::bridge(&Bridge::default());
+        let configuration = CniConfig::bridge(&Bridge::default());
         let port =
             PortMapping { host_port: 80, container_port: 8080, protocol: "tcp".to_owned(), host_ip: String::new() };
         let runtime_conf = RuntimeConf { id: "a".to_owned(), ports: vec![port], ..RuntimeConf::default() };

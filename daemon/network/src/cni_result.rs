@@ -71,7 +71,7 @@ fn parse_dns(value: &Value) -> Option<DNSConfig> {
             .iter()
             .take(MAX_ENTRIES)
             .filter_map(Value::as_str)
-            .filter(|text| crate::files::is_single_field(text))
+            .filter(|text| crate::files::is_single_word(text))
             .map(str::to_owned)
             .collect();
         (!strings.is_empty()).then_some(strings)

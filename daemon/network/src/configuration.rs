@@ -67,7 +67,7 @@ impl Default for Bridge {
 
 /// A CNI network: an ordered list of plugins.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Configuration {
+pub struct CniConfig {
     /// The network's name.
     pub name: String,
     /// The CNI version passed to the plugins.
@@ -108,7 +108,7 @@ pub enum ConfigurationError {
     },
 }
 
-impl Configuration {
+impl CniConfig {
     /// The built-in bridge network: the `bridge`, `firewall` and `portmap` plugins.
     pub fn bridge(bridge: &Bridge) -> Self {
         let Bridge { name, subnet, subnet6, hairpin, ipam_dir } = bridge;
@@ -157,14 +157,13 @@ impl Configuration {
 
     /// Parses a configuration file: a plugin list or a single plugin.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
-        Self::assemble(
-            parse_object(&nomadd_text::decode(text).map_err(|error| error.to_string())?)?,
-            |_| Ok(Vec::new()),
-        )
+        Self::from_json_object(parse_object(&nomadd_text::decode(text).map_err(|error| error.to_string())?)?, |_| {
+            Ok(Vec::new())
+        })
     }
 
     /// Builds a configuration and appends the plugins that `extra_plugins` returns for the network's name.
-    fn assemble(
+    fn from_json_object(
         root: JsonObject,
         extra_plugins: impl FnOnce(&str) -> Result<Vec<JsonObject>, String>,
     ) -> Result<Self, String> {
@@ -248,7 +247,7 @@ pub fn plugin_type(plugin: &Map<String, Value>) -> &str {
 }
 
 /// Finds a network by name in a configuration directory.
-pub fn find(directory: &Path, name: &str) -> Result<Configuration, ConfigurationError> {
+pub fn find(directory: &Path, name: &str) -> Result<CniConfig, ConfigurationError> {
     let (networks, errors) = load_all(directory)?;
     let names: Vec<String> = networks.iter().map(|configuration| configuration.name.clone()).collect();
     match networks.into_iter().find(|configuration| configuration.name == name) {
@@ -264,7 +263,7 @@ pub fn find(directory: &Path, name: &str) -> Result<Configuration, Configuration
 
 /// Returns the networks of a directory in file name order, and the errors of its invalid files. A missing directory has
 /// no networks.
-pub fn load_all(directory: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>), ConfigurationError> {
+pub fn load_all(directory: &Path) -> Result<(Vec<CniConfig>, Vec<ConfigurationError>), ConfigurationError> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Vec::new())),
         entries => entries.map_err(|source| ConfigurationError::Read { path: directory.to_owned(), source })?,
@@ -278,10 +277,10 @@ pub fn load_all(directory: &Path) -> Result<(Vec<Configuration>, Vec<Configurati
     let mut paths: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(is_config_file).take(MAX_FILES).collect();
     paths.sort();
-    let (mut networks, mut errors) = (Vec::<Configuration>::new(), Vec::new());
+    let (mut networks, mut errors) = (Vec::<CniConfig>::new(), Vec::new());
     for path in paths {
         let parsed = read_object(&path).and_then(|root| {
-            Configuration::assemble(root, |name| plugins_in_subdirectory(directory, name))
+            CniConfig::from_json_object(root, |name| plugins_in_subdirectory(directory, name))
                 .map_err(|reason| ConfigurationError::Malformed { path, reason })
         });
         match parsed {
@@ -301,7 +300,7 @@ mod tests {
     #[test]
     fn bridge_network_has_ipam_firewall_and_portmap() {
         let mut bridge = Bridge { name: "br9".to_owned(), ..Bridge::default() };
-        let configuration = Configuration::bridge(&bridge);
+        let configuration = CniConfig::bridge(&bridge);
         assert_eq!(
             configuration.plugins.iter().map(plugin_type).collect::<Vec<_>>(),
             ["bridge", "firewall", "portmap"]
@@ -311,7 +310,7 @@ mod tests {
         assert_eq!(configuration.plugins[0]["hairpinMode"], false);
         bridge.subnet6 = Some("fd00:a::/64".to_owned());
         bridge.hairpin = Hairpin::Enabled;
-        let configuration = Configuration::bridge(&bridge);
+        let configuration = CniConfig::bridge(&bridge);
         assert_eq!(configuration.plugins[0]["hairpinMode"], true);
         assert_eq!(configuration.plugins[0]["ipam"]["ranges"][1], json!([{ "subnet": "fd00:a::/64" }]));
         assert_eq!(configuration.plugins[0]["ipam"]["routes"][1], json!({ "dst": "::/0" }));
@@ -320,7 +319,7 @@ mod tests {
     #[test]
     fn loopback_addresses_in_use_are_not_forwarded() {
         let excluded = |addresses: &[&str]| {
-            let mut configuration = Configuration::bridge(&Bridge::default());
+            let mut configuration = CniConfig::bridge(&Bridge::default());
             configuration
                 .exclude_loopback(&addresses.iter().map(|address| address.parse().unwrap()).collect::<Vec<IpAddr>>());
             ["conditionsV4", "conditionsV6"].map(|key| configuration.plugins[2].get(key).cloned())
@@ -333,13 +332,13 @@ mod tests {
 
     #[test]
     fn parses_lists_and_single_plugins_and_reports_invalid_files() {
-        let single = Configuration::parse(br#"{"cniVersion":"0.4.0","name":"mine","type":"ptp","mtu":9}"#).unwrap();
+        let single = CniConfig::parse(br#"{"cniVersion":"0.4.0","name":"mine","type":"ptp","mtu":9}"#).unwrap();
         assert_eq!(
             (single.name.as_str(), plugin_type(&single.plugins[0]), &single.plugins[0]["mtu"]),
             ("mine", "ptp", &json!(9))
         );
         let list = br#"{"cniVersion":"1.0.0","name":"two","plugins":[{"type":"a"},{"type":"b"}]}"#;
-        assert_eq!(Configuration::parse(list).unwrap().plugins.len(), 2);
+        assert_eq!(CniConfig::parse(list).unwrap().plugins.len(), 2);
         for (text, expected) in [
             (&b"[]"[..], "not a JSON object"),
             (b"{", "EOF"),
@@ -349,7 +348,7 @@ mod tests {
             (br#"{"cniVersion":"1.0.0","name":"x","plugins":[{"mtu":1}]}"#, "no \"type\""),
             (br#"{"cniVersion":"1.0.0","name":"x","type":"../sh"}"#, "not a plain file name"),
         ] {
-            let error = Configuration::parse(text).unwrap_err();
+            let error = CniConfig::parse(text).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -29,16 +29,16 @@ pub fn render_hosts(gateway: Option<IpAddr>, addresses: &[&str], hostname: &str)
 /// stub.
 pub fn render_resolv_conf(
     requested: Option<&DNSConfig>,
-    host: &str,
-    upstream: &str,
+    host_conf: &str,
+    upstream_conf: &str,
     isolation: NetworkIsolation,
 ) -> String {
-    let mut defaults = parse_resolv_conf(host);
+    let mut defaults = parse_resolv_conf(host_conf);
     if isolation == NetworkIsolation::Isolated {
         let reachable = |servers: &[String]| servers.iter().filter(|server| !is_loopback(server)).cloned().collect();
         let mut servers: Vec<String> = reachable(&defaults.0);
         if servers.is_empty() {
-            servers = reachable(&parse_resolv_conf(upstream).0);
+            servers = reachable(&parse_resolv_conf(upstream_conf).0);
         }
         defaults.0 = servers;
     }
@@ -125,11 +125,11 @@ fn is_loopback(server: &str) -> bool {
 pub fn find_invalid_value(dns: &DNSConfig) -> Option<&str> {
     let lists = [&dns.servers, &dns.searches, &dns.options];
     let values = lists.into_iter().flatten().flatten();
-    values.map(String::as_str).find(|text| !is_single_field(text))
+    values.map(String::as_str).find(|text| !is_single_word(text))
 }
 
 /// Whether `text` stays one field of one line when it is written to `/etc/hosts` or `/etc/resolv.conf`.
-pub(crate) fn is_single_field(text: &str) -> bool {
+pub(crate) fn is_single_word(text: &str) -> bool {
     !text.is_empty() && !text.contains(|c: char| c.is_control() || c.is_whitespace())
 }
 

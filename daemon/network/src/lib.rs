@@ -19,7 +19,7 @@ mod record;
 pub mod resolver;
 pub mod rules;
 
-pub use configuration::{Bridge, Configuration, ConfigurationError, Hairpin};
+pub use configuration::{Bridge, CniConfig, ConfigurationError, Hairpin};
 pub use discovery::{Discovery, ReleasePorts};
 pub use networks::{AttachError, Attachment, Config, Mode, Networks, Request, RestoredNetwork};
 pub use plugin::PortMapping;

@@ -19,7 +19,7 @@ use nomadd_text::error_chain;
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use crate::chain::{Plugins, RuntimeConf};
-use crate::configuration::{self, Bridge, Configuration, ConfigurationError};
+use crate::configuration::{self, Bridge, CniConfig, ConfigurationError};
 use crate::discovery::Discovery;
 use crate::files::{self, NetworkIsolation};
 use crate::namespace::{self, NamespaceError};
@@ -46,7 +46,7 @@ pub struct Config {
     /// The directory that holds the state of all networks.
     pub state_dir: PathBuf,
     /// The binary that creates namespaces, `nomadd-executor`.
-    pub helper: PathBuf,
+    pub netns_helper: PathBuf,
     /// The plugin directories (`client.cni_path`).
     pub plugin_dirs: Vec<PathBuf>,
     /// The directory of CNI configurations (`client.cni_config_dir`).
@@ -61,10 +61,10 @@ pub struct Config {
 
 impl Config {
     /// Nomad's defaults, plus the directories where distributions install the plugins.
-    pub fn new(state_dir: PathBuf, helper: PathBuf) -> Self {
+    pub fn new(state_dir: PathBuf, netns_helper: PathBuf) -> Self {
         Self {
             state_dir,
-            helper,
+            netns_helper,
             plugin_dirs: ["/opt/cni/bin", "/usr/libexec/cni", "/usr/lib/cni"].map(PathBuf::from).into(),
             config_dir: "/opt/cni/config".into(),
             bridge: Bridge::default(),
@@ -98,7 +98,7 @@ pub struct Request {
     /// The host ports to forward into the namespace.
     pub ports: Vec<PortMapping>,
     /// `CNI_ARGS`, as `KEY=VALUE;…`.
-    pub arguments: String,
+    pub cni_args: String,
     /// The hostname, or "".
     pub hostname: String,
     /// DNS settings that override the host's.
@@ -121,7 +121,7 @@ pub struct Attachment {
     /// The hostname.
     pub hostname: Option<String>,
     /// The files to mount into tasks that have their own root, as (source, target).
-    pub files: Vec<(PathBuf, PathBuf)>,
+    pub file_mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 /// The state in which a previous agent left a network.
@@ -209,7 +209,7 @@ impl Networks {
     fn lock_pending_teardown(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.pending_teardown.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn track(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
+    fn mark_active(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
         let attachment = Arc::new(attachment);
         self.lock_active().insert(id.to_owned(), Arc::clone(&attachment));
         self.lock_pending_teardown().remove(id);
@@ -242,7 +242,7 @@ impl Networks {
         let uses_bridge =
             |plugin: &serde_json::Map<_, _>| plugin.get("bridge").is_some_and(|name| *name == *self.config.bridge.name);
         if has_custom_servers
-            || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(uses_bridge)
+            || !record.cni_config.iter().flat_map(|configuration| &configuration.plugins).any(uses_bridge)
         {
             return;
         }
@@ -264,14 +264,14 @@ impl Networks {
         if let Some(invalid_value) = request.dns.as_ref().and_then(files::find_invalid_value) {
             return Err(AttachError::InvalidDns(invalid_value.to_owned()));
         }
-        if !request.hostname.is_empty() && !files::is_single_field(&request.hostname) {
+        if !request.hostname.is_empty() && !files::is_single_word(&request.hostname) {
             return Err(AttachError::InvalidHostname(request.hostname.clone()));
         }
         let directory = self.network_dir(&request.id);
         let configuration = match &request.mode {
             Mode::Host | Mode::None => None,
             Mode::Bridge => {
-                let mut bridge = Configuration::bridge(&self.config.bridge);
+                let mut bridge = CniConfig::bridge(&self.config.bridge);
                 bridge.exclude_loopback(&self.loopback_in_use(&request.ports).await);
                 Some(bridge)
             }
@@ -281,7 +281,7 @@ impl Networks {
             id: request.id.clone(),
             namespace: if request.mode == Mode::Host { PathBuf::new() } else { directory.join(NAMESPACE_FILE) },
             ports: request.ports.clone(),
-            cni_args: request.arguments.clone(),
+            cni_args: request.cni_args.clone(),
         };
         let mut record = Record::new(configuration, runtime_conf);
         record.hostname.clone_from(&request.hostname);
@@ -290,14 +290,14 @@ impl Networks {
         self.persist(&directory, record.clone()).await?;
         match self.set_up(&mut record, request).await {
             Ok(()) => {
-                record.complete = true;
+                record.setup_complete = true;
                 let write_result = self.persist(&directory, record.clone()).await;
                 if let Err(error) = write_result {
                     self.tear_down(&record, &directory).await;
                     return Err(error);
                 }
                 self.redirect_dns(&record, &directory).await;
-                Ok(self.track(&request.id, attachment_from_record(&record, &directory)))
+                Ok(self.mark_active(&request.id, attachment_from_record(&record, &directory)))
             }
             Err(mut error) => {
                 let cleanup_error = self.tear_down(&record, &directory).await;
@@ -318,25 +318,25 @@ impl Networks {
             return Vec::new();
         }
         let probe = move || Listeners::read(&[Protocol::Tcp, Protocol::Udp]).loopback_addresses(&host_ports);
-        self.runtime.pool.run(probe).await.unwrap_or_default()
+        self.runtime.blocking_pool.run(probe).await.unwrap_or_default()
     }
 
     async fn set_up(&self, record: &mut Record, request: &Request) -> Result<(), AttachError> {
         if request.mode == Mode::Host {
             return Ok(());
         }
-        if let Some(configuration) = &record.configuration
+        if let Some(configuration) = &record.cni_config
             && let Err(source) = self.plugins.check_installed(configuration)
         {
             // No plugin ran, so there is nothing to tear down.
-            record.configuration = None;
+            record.cni_config = None;
             return Err(AttachError::Plugin { source, cleanup_error: None });
         }
-        namespace::create(&self.config.helper, &record.runtime_conf.namespace).await?;
+        namespace::create(&self.config.netns_helper, &record.runtime_conf.namespace).await?;
         if request.mode == Mode::Bridge {
             self.allow_bridge_traffic().await;
         }
-        let Some(configuration) = record.configuration.clone() else { return Ok(()) };
+        let Some(configuration) = record.cni_config.clone() else { return Ok(()) };
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.random, 1.0);
         for attempt in 1.. {
             let error = match self.run_add(record, &configuration).await {
@@ -360,8 +360,8 @@ impl Networks {
             }
             tracing::warn!(id = request.id, %error, attempt, "network setup failed; retrying");
             // `DEL` may fail on what `ADD` never created. The next attempt shows whether that matters.
-            drop(self.plugins.del(&configuration, &record.runtime_conf, &record.result).await);
-            record.result = serde_json::Value::Null;
+            drop(self.plugins.del(&configuration, &record.runtime_conf, &record.cni_result).await);
+            record.cni_result = serde_json::Value::Null;
             backoff.sleep().await;
         }
         Ok(())
@@ -369,11 +369,7 @@ impl Networks {
 
     /// Runs `ADD` on each plugin and returns the last result. After each call, persists the newest result that has
     /// addresses, because the earlier plugins need it for `DEL`.
-    async fn run_add(
-        &self,
-        record: &mut Record,
-        configuration: &Configuration,
-    ) -> Result<serde_json::Value, AttachError> {
+    async fn run_add(&self, record: &mut Record, configuration: &CniConfig) -> Result<serde_json::Value, AttachError> {
         let mut result = serde_json::Value::Null;
         for plugin in &configuration.plugins {
             let add_result = self.plugins.add(configuration, plugin, &record.runtime_conf, &result).await;
@@ -381,9 +377,9 @@ impl Networks {
             if cni_result::parse(&result).is_err() {
                 continue;
             }
-            record.result.clone_from(&result);
+            record.cni_result.clone_from(&result);
             let (record, directory) = (record.clone(), self.network_dir(&record.runtime_conf.id));
-            let write_result = self.runtime.pool.run(move || {
+            let write_result = self.runtime.blocking_pool.run(move || {
                 record.write(&directory).map_err(|source| AttachError::WriteFiles { path: directory, source })
             });
             write_result.await.unwrap_or(Err(AttachError::ShuttingDown))?;
@@ -398,7 +394,7 @@ impl Networks {
             self.allow_bridge_traffic().await;
         }
         for directory in self.ids_with_prefix("").iter().map(|id| self.network_dir(id)) {
-            if let Some(record) = Record::read(&directory).ok().flatten().filter(|record| record.complete) {
+            if let Some(record) = Record::read(&directory).ok().flatten().filter(|record| record.setup_complete) {
                 self.redirect_dns(&record, &directory).await;
             }
         }
@@ -437,7 +433,7 @@ impl Networks {
             return Ok(());
         }
         let record = Record::read(&directory).map_err(|error| error_chain(&error))?;
-        if record.as_ref().is_some_and(|record| record.configuration.is_some()) {
+        if record.as_ref().is_some_and(|record| record.cni_config.is_some()) {
             self.wait_for_orphans(id).await;
         }
         let _permit = self.permits.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
@@ -463,7 +459,7 @@ impl Networks {
         let search_path = plugin::search_path(&self.config.plugin_dirs);
         let find = || {
             let search_path = search_path.clone();
-            async { self.runtime.pool.run(move || Orphans::find(&search_path)).await.unwrap_or_default() }
+            async { self.runtime.blocking_pool.run(move || Orphans::find(&search_path)).await.unwrap_or_default() }
         };
         self.orphans.get_or_init(find).await.wait_or_kill(id, &search_path, self.config.plugin_timeout).await;
     }
@@ -471,16 +467,16 @@ impl Networks {
     /// Returns an error message if the teardown is incomplete.
     async fn tear_down(&self, record: &Record, directory: &Path) -> Option<String> {
         let mut plugin_error = None;
-        if let Some(configuration) = &record.configuration
-            && let Err(error) = self.plugins.del(configuration, &record.runtime_conf, &record.result).await
+        if let Some(configuration) = &record.cni_config
+            && let Err(error) = self.plugins.del(configuration, &record.runtime_conf, &record.cni_result).await
         {
             // Retry once: another process may have held the iptables lock for too long.
-            let retry_result = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
+            let retry_result = self.plugins.del(configuration, &record.runtime_conf, &record.cni_result).await;
             plugin_error = retry_result.err().map(|_| error_chain(&error));
         }
         let (namespace_path, directory, plugins_succeeded) =
             (directory.join(NAMESPACE_FILE), directory.to_owned(), plugin_error.is_none());
-        let remove_result = self.runtime.pool.run(move || {
+        let remove_result = self.runtime.blocking_pool.run(move || {
             // Removing the namespace removes its interfaces, even if the plugins failed.
             namespace::remove(&namespace_path).map_err(|error| error_chain(&error))?;
             if !plugins_succeeded {
@@ -502,10 +498,10 @@ impl Networks {
             Ok(Some(record)) => {
                 let namespace_path = record.runtime_conf.namespace.as_os_str();
                 let alive = namespace_path.is_empty() || namespace::is_namespace(&record.runtime_conf.namespace);
-                if !record.complete || !alive {
+                if !record.setup_complete || !alive {
                     return RestoredNetwork::Broken;
                 }
-                RestoredNetwork::Intact(self.track(id, attachment_from_record(&record, &directory)))
+                RestoredNetwork::Intact(self.mark_active(id, attachment_from_record(&record, &directory)))
             }
             Ok(None) if !directory.exists() => RestoredNetwork::NotFound,
             Ok(None) | Err(_) => RestoredNetwork::Broken,
@@ -555,7 +551,7 @@ impl Networks {
     /// Writes the record and the files that tasks see.
     async fn persist(&self, directory: &Path, record: Record) -> Result<(), AttachError> {
         let directory = directory.to_owned();
-        let write_result = self.runtime.pool.run(move || {
+        let write_result = self.runtime.blocking_pool.run(move || {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
             let write_result = created.and_then(|()| record.write(&directory)).and_then(|()| {
                 let contents = task_files(&record);
@@ -582,7 +578,7 @@ fn task_files(record: &Record) -> BTreeMap<&'static str, String> {
         // Without an interface the hostname resolves to loopback.
         let has_no_address = record.address.is_empty() && record.address6.is_empty();
         let primary_address = if has_no_address { "127.0.0.1" } else { &record.address };
-        let gateway = cni_result::gateway(&record.result);
+        let gateway = cni_result::gateway(&record.cni_result);
         contents.insert("hosts", files::render_hosts(gateway, &[primary_address, &record.address6], &record.hostname));
     }
     if !record.hostname.is_empty() {
@@ -594,10 +590,10 @@ fn task_files(record: &Record) -> BTreeMap<&'static str, String> {
 fn attachment_from_record(record: &Record, directory: &Path) -> Attachment {
     let Record {
         version: _,
-        configuration: _,
+        cni_config: _,
         runtime_conf,
-        result: _,
-        complete: _,
+        cni_result: _,
+        setup_complete: _,
         interface,
         address,
         address6,
@@ -614,7 +610,7 @@ fn attachment_from_record(record: &Record, directory: &Path) -> Attachment {
         address6: address6.clone(),
         dns: dns.clone(),
         hostname: (!hostname.is_empty()).then(|| hostname.clone()),
-        files: files.filter(|(path, _)| path.exists()).collect(),
+        file_mounts: files.filter(|(path, _)| path.exists()).collect(),
     }
 }
 

@@ -51,7 +51,7 @@ pub struct PluginEnv<'a> {
     /// The interface inside the namespace.
     pub interface: &'a str,
     /// `KEY=VALUE;…`.
-    pub arguments: &'a str,
+    pub cni_args: &'a str,
     /// The plugin search path, for plugins that delegate to others.
     pub cni_path: &'a str,
 }
@@ -126,14 +126,14 @@ pub async fn call(
     input: &Value,
     timeout: Duration,
 ) -> Result<Vec<u8>, PluginError> {
-    let PluginEnv { command, container_id, namespace, interface, arguments, cni_path } = env;
+    let PluginEnv { command, container_id, namespace, interface, cni_args, cni_path } = env;
     let mut process = Command::new(program);
     process
         .env("CNI_COMMAND", command)
         .env("CNI_CONTAINERID", container_id)
         .env("CNI_NETNS", namespace)
         .env("CNI_IFNAME", interface)
-        .env("CNI_ARGS", arguments)
+        .env("CNI_ARGS", cni_args)
         .env("CNI_PATH", cni_path);
     let PluginOutput { success, stdout, stderr_prefix } =
         run(process, program, input.to_string().as_bytes(), timeout).await?;

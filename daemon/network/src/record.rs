@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::chain::RuntimeConf;
 use crate::cni_result::CniResult;
-use crate::configuration::Configuration;
+use crate::configuration::CniConfig;
 
 /// The version that this release writes and the newest that it reads.
 const VERSION: u32 = 1;
@@ -28,14 +28,17 @@ pub struct Record {
     /// The format version.
     pub version: u32,
     /// The CNI configuration, or `None` if no plugins run.
-    pub configuration: Option<Configuration>,
+    #[serde(rename = "configuration")]
+    pub cni_config: Option<CniConfig>,
     /// The arguments of the plugin calls.
     #[serde(rename = "wish")]
     pub runtime_conf: RuntimeConf,
     /// The plugins' latest result; null until there is one.
-    pub result: Value,
+    #[serde(rename = "result")]
+    pub cni_result: Value,
     /// Whether everything was set up.
-    pub complete: bool,
+    #[serde(rename = "complete")]
+    pub setup_complete: bool,
     /// The interface inside the namespace.
     pub interface: String,
     /// Its IPv4 address, or "".
@@ -50,8 +53,8 @@ pub struct Record {
 
 impl Record {
     /// A record of what is about to be set up.
-    pub fn new(configuration: Option<Configuration>, runtime_conf: RuntimeConf) -> Self {
-        Self { version: VERSION, configuration, runtime_conf, ..Self::default() }
+    pub fn new(cni_config: Option<CniConfig>, runtime_conf: RuntimeConf) -> Self {
+        Self { version: VERSION, cni_config, runtime_conf, ..Self::default() }
     }
 
     /// Stores the result of the setup.
@@ -87,7 +90,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(Record::read(directory.path()).unwrap(), None);
         let runtime_conf = RuntimeConf { id: "x".to_owned(), namespace: "/n".into(), ..RuntimeConf::default() };
-        let mut record = Record::new(Some(Configuration::bridge(&Bridge::default())), runtime_conf);
+        let mut record = Record::new(Some(CniConfig::bridge(&Bridge::default())), runtime_conf);
         record.set_result(CniResult { address: "10.0.0.2".to_owned(), ..CniResult::default() });
         record.write(directory.path()).unwrap();
         assert_eq!(Record::read(directory.path()).unwrap(), Some(record.clone()));
@@ -102,10 +105,10 @@ mod tests {
     fn reads_the_first_release_format() {
         let text = include_str!("../tests/golden/0.1.0/network.json");
         let record: Record = serde_json::from_str(text).unwrap();
-        assert!(record.complete);
+        assert!(record.setup_complete);
         assert_eq!((record.address.as_str(), record.interface.as_str()), ("172.26.64.2", "eth0"));
         assert_eq!(record.runtime_conf.ports[0].host_port, 28_080);
-        assert_eq!(record.configuration.unwrap().plugins.len(), 3);
+        assert_eq!(record.cni_config.unwrap().plugins.len(), 3);
         // No field is dropped.
         let reparsed: Record = serde_json::from_str(text).unwrap();
         let (written, golden): (Value, Value) =

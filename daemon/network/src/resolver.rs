@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use nomadd_runtime::Pool;
+use nomadd_runtime::BlockingPool;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::Mutex;
@@ -34,9 +34,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The `resolv.conf` that is written for tasks on the host's network.
-    pub file: PathBuf,
+    pub host_resolv_conf_path: PathBuf,
     /// The port on 127.0.0.1 at which the agent answers the queries of host-network tasks.
-    pub host_port: u16,
+    pub loopback_dns_port: u16,
     /// Where it answers allocations on the bridge.
     pub bridge: Option<BridgeTarget>,
     /// The IP time to live of the queries that the agent forwards, which are never redirected.
@@ -58,13 +58,13 @@ pub struct BridgeTarget {
 #[derive(Debug)]
 pub struct TaskResolver {
     config: Config,
-    pool: Pool,
+    blocking_pool: BlockingPool,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    table: Option<Table>,
+    nft_table: Option<NftTable>,
     servers: ruleset::Servers,
     failed_at: Option<Instant>,
     firewall_opened: bool,
@@ -73,7 +73,7 @@ struct State {
 
 /// An installed table; dropping it removes the table.
 #[derive(Debug)]
-struct Table {
+struct NftTable {
     process: Child,
     _stdin: ChildStdin,
 }
@@ -92,20 +92,23 @@ enum InstallError {
 
 impl TaskResolver {
     /// A resolver that has installed nothing yet.
-    pub fn new(config: Config, pool: Pool) -> Self {
-        Self { config, pool, state: Mutex::default() }
+    pub fn new(config: Config, blocking_pool: BlockingPool) -> Self {
+        Self { config, blocking_pool, state: Mutex::default() }
     }
 
     /// Installs the redirect if host-network tasks started by a previous agent may be relying on it.
     pub async fn resume(&self) {
-        if let Ok(text) = fs::read_to_string(&self.config.file) {
+        if let Ok(text) = fs::read_to_string(&self.config.host_resolv_conf_path) {
             self.install(&mut *self.state.lock().await, &text, None).await;
         }
     }
 
     /// The `resolv.conf` for a task on the host's network, or `None` if the redirect cannot be installed.
     pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
-        let (path, first_server) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
+        let (path, first_server) = (
+            self.config.host_resolv_conf_path.clone(),
+            ruleset::host_network_server(&self.config.host_resolv_conf_path),
+        );
         let text = files::with_first_server(&files::resolv_conf_from_host(None, NetworkIsolation::Host), first_server);
         // Hold the lock to the end, so that tasks that start together write the file only once.
         let mut state = self.state.lock().await;
@@ -118,8 +121,10 @@ impl TaskResolver {
             }
             nomadd_fs::write_atomic(&path, text, 0o644, nomadd_fs::Durability::Unsynced).map(|()| path)
         };
-        let written = self.pool.run(write).await.ok()?;
-        written.inspect_err(|error| tracing::warn!(%error, "cannot write {}", self.config.file.display())).ok()
+        let written = self.blocking_pool.run(write).await.ok()?;
+        written
+            .inspect_err(|error| tracing::warn!(%error, "cannot write {}", self.config.host_resolv_conf_path.display()))
+            .ok()
     }
 
     /// Redirects the queries of a bridge allocation with this `resolv.conf`, and returns the `resolv.conf` to give it
@@ -135,11 +140,11 @@ impl TaskResolver {
     pub async fn stop(&self) {
         let mut state = self.state.lock().await;
         state.stopped = true;
-        if let Some(mut table) = state.table.take() {
+        if let Some(mut table) = state.nft_table.take() {
             drop(table.process.kill().await);
         }
         if let (true, Some(bridge)) = (state.firewall_opened, &self.config.bridge)
-            && let Err(error) = rules::revoke_redirected_dns(&bridge.interface).await
+            && let Err(error) = rules::remove_redirected_dns_rule(&bridge.interface).await
         {
             tracing::warn!(%error, "cannot remove the firewall rule for DNS queries from the bridge");
         }
@@ -159,16 +164,16 @@ impl TaskResolver {
                 Err(error) => tracing::warn!(%error, "the host's firewall may drop DNS queries from the bridge"),
             }
         }
-        let is_installed = state.table.as_mut().is_some_and(|table| matches!(table.process.try_wait(), Ok(None)));
+        let is_installed = state.nft_table.as_mut().is_some_and(|table| matches!(table.process.try_wait(), Ok(None)));
         if is_installed && servers == state.servers {
             return true;
         }
         // Create the new table before removing the old one, so that no query bypasses the redirect.
         let script = ruleset::script(&self.config, &servers);
-        let created = tokio::time::timeout(INSTALL_TIMEOUT, Table::create(&script)).await;
+        let created = tokio::time::timeout(INSTALL_TIMEOUT, NftTable::create(&script)).await;
         match created.unwrap_or(Err(InstallError::Timeout)) {
             Ok(table) => {
-                (state.table, state.servers, state.failed_at) = (Some(table), servers, None);
+                (state.nft_table, state.servers, state.failed_at) = (Some(table), servers, None);
                 true
             }
             Err(error) => {
@@ -184,7 +189,7 @@ impl TaskResolver {
     }
 }
 
-impl Table {
+impl NftTable {
     async fn create(script: &str) -> Result<Self, InstallError> {
         let mut command = Command::new(rules::find_tool("nft")?);
         // In interactive mode nft would write a history file into its home directory.

@@ -70,7 +70,7 @@ pub(crate) async fn allow_redirected_dns(interface: &str) -> Result<(), PluginEr
 }
 
 /// Undoes [`allow_redirected_dns`].
-pub(crate) async fn revoke_redirected_dns(interface: &str) -> Result<(), PluginError> {
+pub(crate) async fn remove_redirected_dns_rule(interface: &str) -> Result<(), PluginError> {
     run_iptables(&find_tool("iptables")?, "-D", INPUT, &redirected_dns_rule(interface)).await.map(drop)
 }
 

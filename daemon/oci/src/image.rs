@@ -21,7 +21,7 @@ pub struct Image {
     /// Its layers, the lowest first.
     pub layers: Vec<Digest>,
     /// The directories of its layers, the lowest first.
-    pub directories: Vec<PathBuf>,
+    pub layer_dirs: Vec<PathBuf>,
     /// The defaults for its containers.
     pub config: ImageConfig,
 }

@@ -32,7 +32,7 @@ const MAX_STDERR_BYTES: u64 = 4096;
 pub struct Puller {
     helper: PathBuf,
     store: Store,
-    slots: Semaphore,
+    pull_slots: Semaphore,
     /// The locks of the images currently requested, by full name.
     image_locks: Mutex<BTreeMap<String, Weak<ImageLock>>>,
     /// A counter that orders requests and pulls.
@@ -42,11 +42,11 @@ pub struct Puller {
 /// Held while an image is pulled. Stores the outcome of the last pull.
 type ImageLock = tokio::sync::Mutex<Option<PullOutcome>>;
 
-/// The result of a pull, shared with tasks that requested the image before the pull started. `started_at` is a value of
+/// The result of a pull, shared with tasks that requested the image before the pull started. `start_sequence` is a value of
 /// `Puller::sequence`.
 #[derive(Debug)]
 struct PullOutcome {
-    started_at: u64,
+    start_sequence: u64,
     request: Request,
     max_duration: Duration,
     result: Result<Digest, PullError>,
@@ -98,12 +98,12 @@ impl PullError {
 impl Puller {
     /// Creates a puller that runs `helper` to fill `store`.
     pub fn new(helper: PathBuf, store: Store) -> Self {
-        let slots = Semaphore::new(MAX_CONCURRENT_PULLS);
-        Self { helper, store, slots, image_locks: Mutex::default(), sequence: AtomicU64::new(0) }
+        let pull_slots = Semaphore::new(MAX_CONCURRENT_PULLS);
+        Self { helper, store, pull_slots, image_locks: Mutex::default(), sequence: AtomicU64::new(0) }
     }
 
     /// Returns the helper's path.
-    pub fn helper(&self) -> &std::path::Path {
+    pub fn image_helper(&self) -> &std::path::Path {
         &self.helper
     }
 
@@ -132,7 +132,7 @@ impl Puller {
         max_duration: Duration,
         progress: impl FnMut(Progress),
     ) -> Result<Digest, PullError> {
-        let requested_at = self.sequence.fetch_add(1, Ordering::Relaxed);
+        let request_sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (Request::Pull { reference, platform, .. } | Request::Load { reference, platform, .. }) = request;
         let image_lock = self.image_lock(reference);
         let mut last_outcome = image_lock.lock().await;
@@ -144,24 +144,24 @@ impl Puller {
         }
         // A pull that started after this request is recent enough to share, unless it used different credentials.
         let is_reusable = |last_outcome: &&PullOutcome| {
-            last_outcome.started_at > requested_at
+            last_outcome.start_sequence > request_sequence
                 && last_outcome.request == *request
                 && last_outcome.max_duration == max_duration
         };
         if let Some(outcome) = last_outcome.as_ref().filter(is_reusable) {
             return outcome.result.clone();
         }
-        let (started_at, result) = {
+        let (start_sequence, result) = {
             // The semaphore is never closed. The timeout starts once the slot is acquired.
-            let _slot = self.slots.acquire().await.ok();
-            let started_at = self.sequence.fetch_add(1, Ordering::Relaxed);
+            let _slot = self.pull_slots.acquire().await.ok();
+            let start_sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
             let pull = self.run_helper(request, archive, progress);
-            (started_at, timeout(max_duration, pull).await.unwrap_or(Err(PullError::TimedOut(max_duration))))
+            (start_sequence, timeout(max_duration, pull).await.unwrap_or(Err(PullError::TimedOut(max_duration))))
         };
         // Different tasks' archives may contain different images under the same name.
         let is_shared = matches!(request, Request::Pull { .. });
         *last_outcome = is_shared.then(|| PullOutcome {
-            started_at,
+            start_sequence,
             request: request.clone(),
             max_duration,
             result: result.clone(),
@@ -280,7 +280,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_pull_timeout_excludes_time_in_the_queue() {
         let puller = Puller::new("/no/helper".into(), Store::from_existing("/no/store"));
-        let _all_slots = puller.slots.acquire_many(MAX_CONCURRENT_PULLS as u32).await.unwrap();
+        let _all_slots = puller.pull_slots.acquire_many(MAX_CONCURRENT_PULLS as u32).await.unwrap();
         let (store, reference, platform) = (PathBuf::new(), String::new(), Platform::host());
         let request = Request::Load { store, reference, platform, limits: Limits::default() };
         let max_duration = Duration::from_secs(1);

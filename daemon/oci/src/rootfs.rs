@@ -30,7 +30,7 @@ pub struct Rootfs {
     /// The directory that becomes `/`.
     pub path: PathBuf,
     /// How the layers were combined.
-    pub layering: LayerMode,
+    pub layer_mode: LayerMode,
 }
 
 /// The method of combining layers into a root.
@@ -120,20 +120,20 @@ impl RootfsRecord {
 /// Creates a container's root file system, replacing any previous one. The caller must have held a store lock since it
 /// found the image.
 ///
-/// `helper` is the path of `nomadd-image`, used for copying. If `layering` is `Copy`, no overlay is attempted.
+/// `helper` is the path of `nomadd-image`, used for copying. If `layer_mode` is `Copy`, no overlay is attempted.
 pub fn create(
     store: &Store,
     id: &str,
     image: &Image,
     helper: &Path,
-    layering: LayerMode,
+    layer_mode: LayerMode,
 ) -> Result<Rootfs, RootfsError> {
     release(store, id)?;
     // A partial root would keep the image in use. If the cleanup fails, the next agent start repeats it.
-    assemble(&rootfs_directory(store, id)?, image, helper, layering).inspect_err(|_| drop(release(store, id)))
+    assemble(&rootfs_directory(store, id)?, image, helper, layer_mode).inspect_err(|_| drop(release(store, id)))
 }
 
-fn assemble(directory: &Path, image: &Image, helper: &Path, layering: LayerMode) -> Result<Rootfs, RootfsError> {
+fn assemble(directory: &Path, image: &Image, helper: &Path, layer_mode: LayerMode) -> Result<Rootfs, RootfsError> {
     let create_directory = |path: &Path, mode| {
         let created = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
         created.map_err(io_error("create", path))
@@ -147,19 +147,19 @@ fn assemble(directory: &Path, image: &Image, helper: &Path, layering: LayerMode)
     for name in ["upper", "work", "root"] {
         create_directory(&subpath(name), 0o755)?;
     }
-    let overlay_error = match layering {
+    let overlay_error = match layer_mode {
         LayerMode::Overlay => match mount_overlay(image, &subpath("upper"), &subpath("work"), &subpath("root")) {
-            Ok(()) => return Ok(Rootfs { path: subpath("root"), layering: LayerMode::Overlay }),
+            Ok(()) => return Ok(Rootfs { path: subpath("root"), layer_mode: LayerMode::Overlay }),
             Err(error) => error,
         },
         LayerMode::Copy => io::Error::other("it was not tried"),
     };
-    if layering == LayerMode::Overlay {
+    if layer_mode == LayerMode::Overlay {
         tracing::warn!(error = %overlay_error, "cannot mount an image's layers with overlayfs; copying them instead");
     }
     let to = subpath("root");
     match copy_layers(image, helper, &to) {
-        Ok(()) => Ok(Rootfs { path: to, layering: LayerMode::Copy }),
+        Ok(()) => Ok(Rootfs { path: to, layer_mode: LayerMode::Copy }),
         Err(copy_error) => Err(RootfsError::Layers { overlay_error, copy_error }),
     }
 }
@@ -206,7 +206,7 @@ fn mount_overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::R
     // The kernel rejects duplicate lower directories, but images can repeat a layer. Its highest occurrence hides the
     // lower ones.
     let mut seen = BTreeSet::new();
-    let lower = image.directories.iter().rev().filter(|path| seen.insert(*path));
+    let lower = image.layer_dirs.iter().rev().filter(|path| seen.insert(*path));
     let mut layers: Vec<OwnedFd> = lower.map(|path| open(path)).collect::<io::Result<_>>()?;
     if layers.is_empty() {
         // An image without layers.
@@ -215,7 +215,7 @@ fn mount_overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::R
         layers.push(open(&empty)?);
     }
     // The overlay's root shows the upper directory's metadata, so copy it from the image.
-    if let Some(top) = image.directories.last() {
+    if let Some(top) = image.layer_dirs.last() {
         let metadata = fs::metadata(top)?;
         std::os::unix::fs::chown(upper, Some(metadata.uid()), Some(metadata.gid()))?;
         fs::set_permissions(upper, fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
@@ -235,7 +235,7 @@ fn mount_overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::R
 }
 
 fn copy_layers(image: &Image, helper: &Path, to: &Path) -> Result<(), String> {
-    let request = wire::CopyRequest { layers: image.directories.clone(), to: to.to_owned() };
+    let request = wire::CopyRequest { layers: image.layer_dirs.clone(), to: to.to_owned() };
     let request = serde_json::to_string(&request).map_err(|error| error.to_string())?;
     let mut command = crate::locate::command(helper);
     command.arg("copy").arg(request).stdin(Stdio::null());
@@ -280,8 +280,8 @@ mod tests {
         let store = Store::open(path).unwrap();
         // With the 4095-byte path limit, the directory can be created but no file in it.
         let id = "a".repeat(4090 - store.root().join("roots/").as_os_str().len());
-        let (layers, directories, config) = (Vec::new(), Vec::new(), ImageConfig::default());
-        let image = Image { manifest: Digest::compute(b""), layers, directories, config };
+        let (layers, layer_dirs, config) = (Vec::new(), Vec::new(), ImageConfig::default());
+        let image = Image { manifest: Digest::compute(b""), layers, layer_dirs, config };
         let created = create(&store, &id, &image, Path::new("nomadd-image"), LayerMode::Copy);
         assert!(matches!(created, Err(RootfsError::Store(_))), "{created:?}");
         assert!(list(&store).is_empty());

@@ -135,7 +135,7 @@ impl Store {
             builder.recursive(true).mode(0o700).create(&path).map_err(io_error("create", &path))?;
         }
         if let Some(store_lock) = store.try_lock_exclusive()? {
-            store.trash_torn_layers();
+            store.trash_unsynced_layers();
             let trash = store.trash_partial_layers();
             if !trash.is_empty() {
                 store_lock.downgrade().map_err(io_error("lock", &store.root))?;
@@ -175,7 +175,7 @@ impl Store {
 
     /// Protects one image's stored manifest and its layers, including those not yet pulled, until the lock is dropped.
     /// The caller must hold a store lock and may release it afterwards.
-    pub fn pin_image(&self, manifest: &Digest) -> Result<StoreLock, StoreError> {
+    pub fn protect_image_from_gc(&self, manifest: &Digest) -> Result<StoreLock, StoreError> {
         self.acquire_lock(&lock_name(manifest), FlockOperation::LockShared)
     }
 
@@ -347,8 +347,8 @@ impl Store {
         if layers.iter().any(|layer| self.layer_metadata(layer).is_none()) {
             return Ok(None);
         }
-        let directories = layers.iter().map(|layer| self.layer_dir(layer)).collect();
-        Ok(Some(Image { manifest: *manifest, layers, directories, config }))
+        let layer_dirs = layers.iter().map(|layer| self.layer_dir(layer)).collect();
+        Ok(Some(Image { manifest: *manifest, layers, layer_dirs, config }))
     }
 
     /// Returns the directory of a named volume. The name must have been validated.
@@ -386,7 +386,7 @@ mod tests {
         let store = Store::open(directory.path().join("images")).unwrap();
         let (reference, layer) = add_image(&store, "a", 1);
         let image = store.find(&reference, &amd64()).unwrap().unwrap();
-        assert_eq!((image.layers, image.directories), (vec![layer], vec![store.layer_dir(&layer)]));
+        assert_eq!((image.layers, image.layer_dirs), (vec![layer], vec![store.layer_dir(&layer)]));
         assert_eq!(store.find(&Reference::parse("b").unwrap(), &amd64()).unwrap(), None);
         fs::remove_file(store.layer_path(&layer).join("about.json")).unwrap();
         assert_eq!(store.find(&reference, &amd64()).unwrap(), None);
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_removed_while_root_records_are_unreadable() {
+    fn nothing_is_removed_while_store_records_are_unreadable() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
         let store = Store::open(&root).unwrap();

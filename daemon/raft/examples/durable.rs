@@ -26,12 +26,12 @@ fn upsert(number: u64, size: usize) -> Command {
 async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()> {
     let started_at = Instant::now();
     let duration = Duration::from_secs(2);
-    let mut tasks = tokio::task::JoinSet::new();
-    for task in 0..in_flight {
+    let mut proposers = tokio::task::JoinSet::new();
+    for proposer_index in 0..in_flight {
         let raft = raft.clone();
-        tasks.spawn(async move {
+        proposers.spawn(async move {
             let mut latencies = Vec::new();
-            let mut number = task;
+            let mut number = proposer_index;
             while started_at.elapsed() < duration {
                 let start = Instant::now();
                 raft.propose(upsert(number, size)).await?;
@@ -42,7 +42,7 @@ async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()>
         });
     }
     let mut latencies = Vec::new();
-    while let Some(joined) = tasks.join_next().await {
+    while let Some(joined) = proposers.join_next().await {
         latencies.extend(joined??);
     }
     latencies.sort();

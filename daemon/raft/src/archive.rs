@@ -42,7 +42,8 @@ pub struct SnapshotHeader {
     pub empty: bool,
     /// Index and term of the membership in it.
     #[serde(default)]
-    pub(crate) membership_at: Option<(u64, u64)>,
+    #[serde(rename = "membership_at")]
+    pub(crate) membership_index_and_term: Option<(u64, u64)>,
     #[serde(default)]
     pub(crate) servers: StoredServers,
 }

@@ -19,12 +19,12 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 tokio::task_local! {
-    static SEEDS: RandomSource;
+    static RANDOM_SOURCE: RandomSource;
 }
 
 /// Runs a future, and the openraft tasks that it spawns, with random numbers from `random`.
 pub(crate) fn with_random_source<F: Future>(random: RandomSource, future: F) -> impl Future<Output = F::Output> {
-    SEEDS.scope(random, future)
+    RANDOM_SOURCE.scope(random, future)
 }
 
 /// Sleeps up to this long return immediately.
@@ -64,8 +64,8 @@ impl AsyncRuntime for RaftRuntime {
         T::Output: OptionalSend + 'static,
     {
         // A tokio task inherits the random source of its parent.
-        let random = SEEDS.try_with(RandomSource::clone).unwrap_or_else(|_| RandomSource::from_entropy());
-        TokioRuntime::spawn(SEEDS.scope(random, future))
+        let random = RANDOM_SOURCE.try_with(RandomSource::clone).unwrap_or_else(|_| RandomSource::from_entropy());
+        TokioRuntime::spawn(RANDOM_SOURCE.scope(random, future))
     }
     fn sleep(duration: Duration) -> Self::Sleep {
         RaftSleep((duration > MIN_SLEEP).then(|| Box::pin(TokioRuntime::sleep(duration))))
@@ -84,7 +84,8 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::is_panic(join_error)
     }
     fn thread_rng() -> Self::ThreadLocalRng {
-        let seed = SEEDS.try_with(RandomSource::next_u64).unwrap_or_else(|_| RandomSource::from_entropy().next_u64());
+        let seed =
+            RANDOM_SOURCE.try_with(RandomSource::next_u64).unwrap_or_else(|_| RandomSource::from_entropy().next_u64());
         SmallRng::seed_from_u64(seed)
     }
     fn new(threads: usize) -> Self {

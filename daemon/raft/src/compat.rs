@@ -68,15 +68,15 @@ fn entry_content(entry: &Entry) -> (LogId, EntryContent) {
 
 fn entries() -> Vec<Entry> {
     let command = Command::ClusterId(ClusterIdSet { id: "c".into(), create_time: 5 });
-    let stored = fsm::encode_command(Time(7), &command).unwrap();
-    let mut chunk = 11_i64.to_le_bytes().to_vec();
-    chunk.push(0xc1);
-    rmp_serde::encode::write_named(&mut chunk, &RestoreChunk::default()).unwrap();
+    let encoded_command = fsm::encode_command(Time(7), &command).unwrap();
+    let mut encoded_restore_chunk = 11_i64.to_le_bytes().to_vec();
+    encoded_restore_chunk.push(0xc1);
+    rmp_serde::encode::write_named(&mut encoded_restore_chunk, &RestoreChunk::default()).unwrap();
     let payloads: [Payload; 4] = [
         EntryPayload::Membership(membership()),
         EntryPayload::Blank,
-        EntryPayload::Normal(Proposal::from_stored(stored.into())),
-        EntryPayload::Normal(Proposal::from_stored(chunk.into())),
+        EntryPayload::Normal(Proposal::from_stored(encoded_command.into())),
+        EntryPayload::Normal(Proposal::from_stored(encoded_restore_chunk.into())),
     ];
     payloads
         .into_iter()
@@ -98,8 +98,8 @@ fn open_segments(directory: &Path) -> (Segments, crate::log::segments::LogConten
 }
 
 fn write_log(_: &LogContent) -> Vec<u8> {
-    let scratch = TempDir::new("compat");
-    let (mut segments, _) = open_segments(&scratch.0);
+    let temp_dir = TempDir::new("compat");
+    let (mut segments, _) = open_segments(&temp_dir.0);
     let change = |entry: &Entry| Change::Entry(record::encode_entry(entry).unwrap());
     // The last two entries are written, truncated and written again.
     let mut changes = vec![Change::Vote(Vote::new(1, server_id(2)))];
@@ -111,7 +111,7 @@ fn write_log(_: &LogContent) -> Vec<u8> {
     changes.push(Change::Committed(log_id(2, 1)));
     segments.write(&changes).unwrap();
     drop(segments);
-    let mut bytes = std::fs::read(scratch.0.join("0000000001.log")).unwrap();
+    let mut bytes = std::fs::read(temp_dir.0.join("0000000001.log")).unwrap();
     let salt = frame::SegmentHeader::decode(&bytes).unwrap().salt;
     let mut end = frame::SEGMENT_HEADER_BYTES;
     while let Some(batch) = frame::decode_batch(&bytes, end, salt) {
@@ -122,9 +122,9 @@ fn write_log(_: &LogContent) -> Vec<u8> {
 }
 
 fn read_log(bytes: &[u8]) -> LogContent {
-    let scratch = TempDir::new("compat");
-    std::fs::write(scratch.0.join("0000000001.log"), bytes).unwrap();
-    let (_, contents) = open_segments(&scratch.0);
+    let temp_dir = TempDir::new("compat");
+    std::fs::write(temp_dir.0.join("0000000001.log"), bytes).unwrap();
+    let (_, contents) = open_segments(&temp_dir.0);
     assert_eq!(contents.torn_bytes, 0);
     let entry = |position: &crate::log::segments::EntryPosition| {
         let record = &bytes[position.offset as usize..(position.offset + position.length) as usize];
@@ -150,9 +150,16 @@ fn check_messages(golden: &mut GoldenFiles) {
         membership_index: Some(6),
     };
     let vote = WireVote::from(&Vote::new_committed(2, server_id(1)));
-    let last = Some(log_id(2, 9).into());
+    let last_log_id = Some(log_id(2, 9).into());
     let rejection = |reason| Rejection { reason, message: "because".into() };
-    let append = AppendHeader { header: header.clone(), stream: 4, sequence: 3, vote, previous: last, committed: last };
+    let append = AppendHeader {
+        header: header.clone(),
+        stream: 4,
+        sequence: 3,
+        vote,
+        prev_log_id: last_log_id,
+        leader_commit: last_log_id,
+    };
     let append = write_append(&append, &entries()).unwrap();
     golden.check("append", &[append], Clone::clone, |bytes| {
         let (header, entries) = read_append(bytes).unwrap();
@@ -163,10 +170,23 @@ fn check_messages(golden: &mut GoldenFiles) {
         "append-answers",
         &[AppendResponse::Success, AppendResponse::Conflict, AppendResponse::HigherVote(vote)],
     );
-    check_encoded(golden, "vote", &[WireVoteRequest { header: header.clone(), vote, last, transfer: true }]);
-    check_encoded(golden, "vote-answer", &[WireVoteResponse { vote, granted: true, last }]);
+    check_encoded(
+        golden,
+        "vote",
+        &[WireVoteRequest { header: header.clone(), vote, last_log_id, is_leadership_transfer: true }],
+    );
+    check_encoded(golden, "vote-answer", &[WireVoteResponse { vote, granted: true, last_log_id }]);
     let data = nomadd_model::Bytes(vec![1, 2, 3]);
-    let chunk = SnapshotChunk { header: header.clone(), vote, last, size: 9, checksum: 8, offset: 7, data, crc: 6 };
+    let chunk = SnapshotChunk {
+        header: header.clone(),
+        vote,
+        last_log_id,
+        size: 9,
+        file_checksum: 8,
+        offset: 7,
+        data,
+        data_crc: 6,
+    };
     check_encoded(golden, "snapshot-piece", &[chunk]);
     check_encoded(
         golden,
@@ -181,7 +201,7 @@ fn check_messages(golden: &mut GoldenFiles) {
         RejectReason::Unavailable,
     ];
     let mut control_messages = vec![
-        ControlMessage::TransferLeader { header: header.clone(), vote, to: server_id(2), last },
+        ControlMessage::TransferLeader { header: header.clone(), vote, to: server_id(2), last_log_id },
         ControlMessage::Identify { header: header.clone() },
     ];
     control_messages
@@ -191,7 +211,7 @@ fn check_messages(golden: &mut GoldenFiles) {
         id: server_id(2),
         name: "s2.global".into(),
         instance: 5,
-        last,
+        last_log_id,
         exclusion: Some("r".into()),
         transfer_error: Some("w".into()),
     };
@@ -210,7 +230,7 @@ fn files_and_messages_of_every_release_decode() {
         created: Time(8),
         release: "0.1.0".into(),
         empty: false,
-        membership_at: Some((0, 2)),
+        membership_index_and_term: Some((0, 2)),
         servers: (&membership()).into(),
     };
     golden.check(
@@ -229,14 +249,14 @@ fn files_and_messages_of_every_release_decode() {
         "version.json",
         &[server_id(1)],
         |id| {
-            let scratch = TempDir::new("compat");
-            drop(DataDir::open(&disk, &scratch.0, *id, LockMode::Unlocked).unwrap());
-            std::fs::read(scratch.0.join("version.json")).unwrap()
+            let temp_dir = TempDir::new("compat");
+            drop(DataDir::open(&disk, &temp_dir.0, *id, LockMode::Unlocked).unwrap());
+            std::fs::read(temp_dir.0.join("version.json")).unwrap()
         },
         |bytes| {
-            let scratch = TempDir::new("compat");
-            std::fs::write(scratch.0.join("version.json"), bytes).unwrap();
-            DataDir::open(&disk, &scratch.0, server_id(2), LockMode::Unlocked).unwrap().server_id
+            let temp_dir = TempDir::new("compat");
+            std::fs::write(temp_dir.0.join("version.json"), bytes).unwrap();
+            DataDir::open(&disk, &temp_dir.0, server_id(2), LockMode::Unlocked).unwrap().server_id
         },
     );
     check_messages(&mut golden);

@@ -65,7 +65,7 @@ impl SegmentHeader {
 #[derive(Debug, Default)]
 pub(crate) struct BatchBuilder {
     pub(crate) bytes: Vec<u8>,
-    records: u16,
+    record_count: u16,
 }
 
 impl BatchBuilder {
@@ -74,13 +74,13 @@ impl BatchBuilder {
         // Release the memory of an unusually large entry.
         self.bytes.shrink_to(1 << 20);
         self.bytes.resize(BATCH_HEADER_BYTES, 0);
-        self.records = 0;
+        self.record_count = 0;
     }
     pub(crate) const fn is_empty(&self) -> bool {
-        self.records == 0
+        self.record_count == 0
     }
     pub(crate) const fn is_full(&self) -> bool {
-        self.records as usize >= MAX_RECORDS
+        self.record_count as usize >= MAX_RECORDS
     }
     /// Adds a record whose body is the concatenation of `parts`. Returns its byte range in the batch.
     pub(crate) fn push(&mut self, salt: u32, kind: u8, parts: &[&[u8]]) -> Range<usize> {
@@ -97,7 +97,7 @@ impl BatchBuilder {
         for part in parts {
             self.bytes.extend_from_slice(part);
         }
-        self.records += 1;
+        self.record_count += 1;
         start..self.bytes.len()
     }
     /// Closes the batch as the `number`th and returns its bytes.
@@ -107,7 +107,7 @@ impl BatchBuilder {
         header[..4].copy_from_slice(&BATCH_MAGIC);
         header[4] = FORMAT;
         header[5] = 0;
-        header[6..8].copy_from_slice(&self.records.to_le_bytes());
+        header[6..8].copy_from_slice(&self.record_count.to_le_bytes());
         header[8..12].copy_from_slice(&length.to_le_bytes());
         header[12..20].copy_from_slice(&number.to_le_bytes());
         let crc = crc32c::crc32c_append(salt, &header[..20]);

@@ -54,7 +54,7 @@ pub struct Raft(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     shared: Arc<NodeShared>,
-    space: SpaceMonitor,
+    free_space_monitor: SpaceMonitor,
     in_flight: Arc<Semaphore>,
     limits: Limits,
     command_set: CommandSet,
@@ -136,14 +136,15 @@ impl Raft {
         Box::pin(async move {
             let (limits, runtime) = (config.limits.clone(), config.runtime.clone());
             let command_set = config.command_set;
-            let space = SpaceMonitor::new(Arc::clone(&config.disk), config.directory.clone(), limits.min_free_bytes);
+            let free_space_monitor =
+                SpaceMonitor::new(Arc::clone(&config.disk), config.directory.clone(), limits.min_free_bytes);
             let (requests, request_receiver) = mpsc::channel(8);
             let (ready_tx, ready_rx) = oneshot::channel();
             let (shared_tx, shared_rx) = oneshot::channel();
             let (exit_tx, exit_rx) = oneshot::channel();
             let restore_lock = tokio::sync::Mutex::default();
             let in_flight = Arc::new(Semaphore::new((limits.max_in_flight_bytes / PERMIT_BYTES).max(1)));
-            if runtime.pool.is_inline() {
+            if runtime.blocking_pool.is_inline() {
                 let (shared, node) = {
                     let (shared, build) = open(&config, request_receiver)?;
                     (shared, build(config))
@@ -152,7 +153,16 @@ impl Raft {
                 runtime.tasks.spawn(TaskKind::Background, node);
                 let cancelled_error = |_| OpenError::Start("the Raft task was cancelled".to_owned());
                 let recovered = ready_rx.await.map_err(cancelled_error)??;
-                let inner = Inner { shared, space, in_flight, limits, command_set, runtime, requests, restore_lock };
+                let inner = Inner {
+                    shared,
+                    free_space_monitor,
+                    in_flight,
+                    limits,
+                    command_set,
+                    runtime,
+                    requests,
+                    restore_lock,
+                };
                 return Ok((Self(Arc::new(inner)), recovered));
             }
             let directory = config.directory.clone();
@@ -172,7 +182,8 @@ impl Raft {
                     std::future::pending::<()>().await;
                 }
             });
-            let inner = Inner { shared, space, in_flight, limits, command_set, runtime, requests, restore_lock };
+            let inner =
+                Inner { shared, free_space_monitor, in_flight, limits, command_set, runtime, requests, restore_lock };
             Ok((Self(Arc::new(inner)), recovered))
         })
     }
@@ -213,15 +224,15 @@ impl Raft {
     fn build_proposal(&self, command: Command) -> Result<Proposal, ProposeError> {
         let inner = &self.0;
         let now = inner.runtime.clock.now();
-        let enabled = inner.shared.published.applied.load().state.command_set();
+        let enabled = inner.shared.published_state.applied.load().state.command_set();
         // The command that enables a newer command set is logged before that set is used. Servers that cannot apply the
         // set halt at that entry.
-        let is_raise = matches!(command, Command::CommandSetRaise(_));
+        let enables_newer_set = matches!(command, Command::CommandSetRaise(_));
         let needed = command.required_set();
-        if needed > enabled && !is_raise || needed > inner.command_set {
+        if needed > enabled && !enables_newer_set || needed > inner.command_set {
             return Err(ProposeError::CommandSetNotEnabled { needed, enabled });
         }
-        inner.space.require_space(WritePriority::for_command(&command), now)?;
+        inner.free_space_monitor.require_space(WritePriority::for_command(&command), now)?;
         let stored =
             encode_command(now, &command).map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
         if stored.len() as u64 > inner.limits.max_entry_bytes {
@@ -258,7 +269,7 @@ impl Raft {
             let response = shared.while_leading(response).await.ok_or(ProposeError::Uncertain)?;
             match response {
                 Ok(Ok(ClientWriteResponse { log_id, data, .. })) => {
-                    Ok(CommitResult { index: shared.published.to_state_index(log_id.index), response: data })
+                    Ok(CommitResult { index: shared.published_state.to_state_index(log_id.index), response: data })
                 }
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Ok(Err(_)) => Err(ProposeError::Uncertain),
@@ -276,22 +287,22 @@ impl Raft {
 
     /// The newest published state.
     pub fn state(&self) -> Arc<State> {
-        Arc::clone(&self.0.shared.published.applied.load().state)
+        Arc::clone(&self.0.shared.published_state.applied.load().state)
     }
     /// The index of the last applied entry.
     pub fn applied_index(&self) -> u64 {
-        *self.0.shared.published.index.borrow()
+        *self.0.shared.published_state.index.borrow()
     }
     /// The state once the entry at `index` is applied; waits as long as that takes.
     pub async fn wait_for_index(&self, index: u64) -> Arc<State> {
-        let mut applied = self.0.shared.published.index.subscribe();
+        let mut applied = self.0.shared.published_state.index.subscribe();
         // The sender lives as long as this handle, so this returns only once the index is applied.
         let _ignored = applied.wait_for(|applied| *applied >= index).await;
         self.state()
     }
     /// Starts watching keys. To miss no change, watch first, then read the state, then wait.
     pub fn watch(&self, keys: impl IntoIterator<Item = WatchKey>) -> Watcher {
-        self.0.shared.published.watchers.watch(keys)
+        self.0.shared.published_state.watchers.watch(keys)
     }
     /// Subscribes to leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -325,7 +336,7 @@ impl Raft {
     }
     /// Subscribes to the events of applied entries. A receiver that lags gets an error with the number that it missed.
     pub fn events(&self) -> broadcast::Receiver<AppliedEntry> {
-        self.0.shared.published.events.subscribe()
+        self.0.shared.published_state.events.subscribe()
     }
     /// Confirms that this server is still the leader, and returns an index that covers every write acknowledged before
     /// the call.
@@ -334,7 +345,7 @@ impl Raft {
             let core = self.core()?;
             let options = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(CONTACT_TIMEOUT);
             match core.raft.ensure_linearizable(options).await {
-                Ok(id) => Ok(self.0.shared.published.to_state_index(id.index())),
+                Ok(id) => Ok(self.0.shared.published_state.to_state_index(id.index())),
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(forward)),
                 Err(RaftError::APIError(_)) => Err(ProposeError::NotLeader { leader: None }),
                 Err(RaftError::Fatal(_)) => Err(stopped_error(&self.0.shared)),
@@ -346,7 +357,7 @@ impl Raft {
     pub fn configuration(&self) -> Configuration {
         let stored = match self.core() {
             Ok(core) => core.raft.server_metrics().borrow_watched().membership_config.as_ref().clone(),
-            Err(_) => self.0.shared.published.applied.load().membership.clone(),
+            Err(_) => self.0.shared.published_state.applied.load().membership.clone(),
         };
         let leader = self.leader_in_contact();
         let voters: Vec<ServerId> = stored.membership().voter_ids().collect();
@@ -366,7 +377,7 @@ impl Raft {
     /// Raft statistics.
     pub fn stats(&self) -> Stats {
         let shared = &self.0.shared;
-        let applied = shared.published.applied.load();
+        let applied = shared.published_state.applied.load();
         let snapshot_log_id = shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
         let mut stats = Stats {
             role: Role::Stopped,
@@ -399,9 +410,9 @@ impl Raft {
 
     /// Writes a snapshot of the latest state to `out` and returns its header.
     pub async fn snapshot_save(&self, mut out: impl Write + Send + 'static) -> Result<SnapshotHeader, SnapshotError> {
-        let applied = self.0.shared.published.applied.load_full();
+        let applied = self.0.shared.published_state.applied.load_full();
         let header = snapshots::header(&applied, self.0.runtime.clock.now());
-        let written = self.0.runtime.pool.run(move || {
+        let written = self.0.runtime.blocking_pool.run(move || {
             archive::write(&applied.state, &header, &mut out)?;
             Ok(header)
         });
@@ -465,10 +476,10 @@ fn run_raft_thread(
         Ok((shared, build)) => (shared, build),
         Err(error) => return drop(shared_tx.send(Err(error))),
     };
-    let seeds = config.runtime.random.clone();
+    let random_source = config.runtime.random.clone();
     let node = build(config);
     if shared_tx.send(Ok(shared)).is_ok() {
-        runtime.block_on(async_runtime::with_random_source(seeds, node.run(ready_tx)));
+        runtime.block_on(async_runtime::with_random_source(random_source, node.run(ready_tx)));
     }
 }
 
@@ -476,14 +487,14 @@ type NodeBuilder = Box<dyn FnOnce(Config) -> RaftNode>;
 
 fn open(config: &Config, requests: mpsc::Receiver<NodeRequest>) -> Result<(Arc<NodeShared>, NodeBuilder), OpenError> {
     let io_error = |operation| move |source| OpenError::Io { operation, path: config.directory.clone(), source };
-    let lock_mode = if config.runtime.pool.is_inline() { LockMode::Unlocked } else { LockMode::Flock };
+    let lock_mode = if config.runtime.blocking_pool.is_inline() { LockMode::Unlocked } else { LockMode::Flock };
     let data_dir = DataDir::open(&*config.disk, &config.directory, config.initial_id, lock_mode)?;
     let (snapshots, newest_snapshot) =
         Snapshots::open(Arc::clone(&config.disk), &data_dir.snapshots, config.command_set)?;
     let (snapshots, published) =
         (Arc::new(snapshots), Arc::new(PublishedState::new(newest_snapshot.unwrap_or_default())));
     let clock = config.runtime.clock.clone();
-    let inline = config.runtime.pool.is_inline();
+    let inline = config.runtime.blocking_pool.is_inline();
     let fsm = Fsm::start(Arc::clone(&published), Arc::clone(&snapshots), clock, inline)
         .map_err(io_error("start the apply thread for"))?;
     let shared = Arc::new(NodeShared::new(config, data_dir.server_id, published, snapshots));

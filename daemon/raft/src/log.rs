@@ -46,7 +46,7 @@ struct LogShared {
     queue: Mutex<Queue>,
     queue_changed: Condvar,
     /// The applied state. Applied entries can be dropped from memory.
-    published: Arc<PublishedState>,
+    published_state: Arc<PublishedState>,
     /// Notified each time this many more bytes of entries have been appended.
     growth_notify: (Arc<Notify>, u64),
     /// Only entries at or below this index may be removed from disk.
@@ -60,7 +60,7 @@ struct LogShared {
     /// thread owns them.
     inline_segments: Mutex<Option<Segments>>,
     inline: bool,
-    synced: LastSynced,
+    last_synced: LastSynced,
 }
 
 /// What readers see: everything appended, durable or not. `previous` is the entry before `first_index`.
@@ -111,8 +111,8 @@ impl std::fmt::Debug for WriteRequest {
 /// What the log held when it was opened. `previous` is the entry before its first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogSummary {
-    pub(crate) previous: Option<LogId>,
-    pub(crate) last: Option<LogId>,
+    pub(crate) log_id_before_first: Option<LogId>,
+    pub(crate) last_log_id: Option<LogId>,
     pub(crate) memberships: Vec<StoredMembership>,
     pub(crate) torn_bytes: u64,
     pub(crate) is_new: bool,
@@ -149,31 +149,38 @@ impl Drop for WriterHandle {
 }
 
 impl Log {
-    /// Opens the log in a directory and starts its writer. Entries that `published` shows as applied are dropped from
-    /// memory, `growth_notify` is notified after each given number of bytes, and `synced` tracks the durable end of
+    /// Opens the log in a directory and starts its writer. Entries that `published_state` shows as applied are dropped from
+    /// memory, `growth_notify` is notified after each given number of bytes, and `last_synced` tracks the durable end of
     /// the log.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
         (salt, segment_bytes): (u32, u64),
-        published: Arc<PublishedState>,
+        published_state: Arc<PublishedState>,
         growth_notify: (Arc<Notify>, u64),
         inline: bool,
-        synced: LastSynced,
+        last_synced: LastSynced,
     ) -> Result<(Self, WriterHandle, LogSummary), LogError> {
         let (segments, contents) = Segments::open(disk, directory, salt, segment_bytes)?;
-        let last = contents.last();
+        let last_log_id = contents.last();
         let first_index = contents.first_index();
-        let LogContents { vote, committed, previous, positions, memberships, torn_bytes } = contents;
-        let summary = LogSummary { previous, last, memberships, torn_bytes, is_new: last.is_none() && vote.is_none() };
+        let LogContents { vote, committed, previous: log_id_before_first, positions, memberships, torn_bytes } =
+            contents;
+        let summary = LogSummary {
+            log_id_before_first,
+            last_log_id,
+            memberships,
+            torn_bytes,
+            is_new: last_log_id.is_none() && vote.is_none(),
+        };
         let view = LogView {
             cached: VecDeque::new(),
             cached_from: first_index + positions.len() as u64,
             positions,
             first_index,
-            previous,
+            previous: log_id_before_first,
             purged: None,
-            last,
+            last: last_log_id,
             vote,
             committed,
             files: segments.files(),
@@ -182,7 +189,7 @@ impl Log {
             view: Mutex::new(view),
             queue: Mutex::default(),
             queue_changed: Condvar::new(),
-            published,
+            published_state,
             growth_notify,
             max_removable_index: AtomicU64::new(0),
             appended_bytes: AtomicU64::new(0),
@@ -190,7 +197,7 @@ impl Log {
             membership_override: OnceLock::new(),
             inline_segments: Mutex::default(),
             inline,
-            synced,
+            last_synced,
         }));
         if inline {
             *lock(&log.0.inline_segments) = Some(segments);
@@ -418,7 +425,7 @@ impl LogShared {
                 WriteRequest::Truncate { retained_count, last, done } => {
                     // Truncation changes positions, so flush the earlier requests first.
                     self.write(segments, &mut changes, &mut completions);
-                    self.synced.lower_to(last);
+                    self.last_synced.lower_to(last);
                     changes.push(Change::Truncate { retained_count, last });
                     completions.push(Completion::Sender(done));
                     self.write(segments, &mut changes, &mut completions);
@@ -467,13 +474,13 @@ impl LogShared {
         changes.clear();
         match written {
             Ok(positions) => {
-                self.synced.set(segments.last());
+                self.last_synced.set(segments.last());
                 let mut view = lock(&self.view);
                 if segments.newest_number() != newest_segment {
                     view.files = segments.files();
                 }
                 view.positions.extend(positions);
-                view.evict_cached(self.published.applied_count());
+                view.evict_cached(self.published_state.applied_count());
                 drop(view);
                 completions.drain(..).for_each(|completion| completion.complete(Ok(())));
             }
@@ -512,7 +519,7 @@ impl LogShared {
             None => segments.reset(previous).map_err(|error| self.record_failure(&error)),
         };
         if result.is_ok() {
-            self.synced.set(Some(previous));
+            self.last_synced.set(Some(previous));
             let mut view = lock(&self.view);
             view.positions.clear();
             view.cached.clear();

@@ -135,10 +135,10 @@ impl Peer {
         self.shared.server(self.id).unwrap_or_else(|| self.server.clone())
     }
 
-    fn connection(&self, bulk: bool) -> Result<Arc<dyn Connection>, PeerError> {
+    fn connection(&self, is_for_snapshots: bool) -> Result<Arc<dyn Connection>, PeerError> {
         let server = self.server();
         match &self.shared.peers {
-            Some(peers) => Ok(peers.connection(&server, bulk)),
+            Some(peers) => Ok(peers.connection(&server, is_for_snapshots)),
             None => Err(PeerError::NoNetwork { id: self.id, address: server.address }),
         }
     }
@@ -175,14 +175,14 @@ impl Peer {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
         let term = vote.leader_id.term;
         let acknowledged = self.shared.acknowledged(self.id, term);
-        let last = entries.last().map_or(prev_log_id, |entry| Some(entry.log_id));
+        let last_log_id = entries.last().map_or(prev_log_id, |entry| Some(entry.log_id));
         let header = AppendHeader {
             header: self.shared.request_header(self.id),
             stream,
             sequence,
             vote: (&vote).into(),
-            previous: wire::wire_id(prev_log_id),
-            committed: wire::wire_id(leader_commit),
+            prev_log_id: wire::wire_id(prev_log_id),
+            leader_commit: wire::wire_id(leader_commit),
         };
         let request = wire::write_append(&header, &entries);
         drop(entries);
@@ -192,8 +192,8 @@ impl Peer {
         let response = self.request(Method::RaftAppend, request, timeout).await;
         match response.map_err(|error| error.to_openraft_error())? {
             AppendResponse::Success => {
-                self.shared.record_acknowledged(self.id, term, last);
-                Ok(Ok(last))
+                self.shared.record_acknowledged(self.id, term, last_log_id);
+                Ok(Ok(last_log_id))
             }
             AppendResponse::Conflict => {
                 let Some(previous) = prev_log_id else {
@@ -231,15 +231,15 @@ impl Peer {
         let wire_request = WireVoteRequest {
             header: self.shared.request_header(self.id),
             vote: (&request.vote).into(),
-            last: wire::wire_id(request.last_log_id),
-            transfer: request.leadership_transfer,
+            last_log_id: wire::wire_id(request.last_log_id),
+            is_leadership_transfer: request.leadership_transfer,
         };
         let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
         let request = encode(&wire_request).map_err(|error| rpc_error(error.into()))?;
         let response: WireVoteResponse =
             self.request(method, request, timeout).await.map_err(|error| error.to_openraft_error())?;
         let vote: Vote = response.vote.into();
-        Ok(VoteResponse::new(vote, wire::from_wire_id(response.last), response.granted))
+        Ok(VoteResponse::new(vote, wire::from_wire_id(response.last_log_id), response.granted))
     }
 
     /// Sends a control message and returns the response.
@@ -338,7 +338,7 @@ impl RaftNetworkV2<RaftTypes> for Peer {
             header: self.shared.request_header(self.id),
             vote: request.from_leader().into(),
             to: *request.to_node_id(),
-            last: wire::wire_id(request.last_log_id().copied()),
+            last_log_id: wire::wire_id(request.last_log_id().copied()),
         };
         let response =
             self.send_control(&message, option.hard_ttl()).await.map_err(|error| error.to_openraft_error())?;
@@ -346,7 +346,7 @@ impl RaftNetworkV2<RaftTypes> for Peer {
             None => Ok(()),
             Some(reason) => {
                 tracing::warn!(%reason, server = %response.name, "the leadership transfer failed");
-                let actual: Option<LogId> = wire::from_wire_id(response.last);
+                let actual: Option<LogId> = wire::from_wire_id(response.last_log_id);
                 Err(TransferLeaderError::LogNotFlushed { expected: request.last_log_id().copied(), actual })
             }
         })

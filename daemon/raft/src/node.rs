@@ -59,9 +59,9 @@ pub(crate) struct RaftNode {
     pub(crate) requests: mpsc::Receiver<NodeRequest>,
     /// The log's appended bytes when the last snapshot started.
     appended_at_snapshot: u64,
-    compacting: Arc<AtomicBool>,
+    is_writing_snapshot: Arc<AtomicBool>,
     /// The durable end of the log.
-    synced: LastSynced,
+    last_synced: LastSynced,
     /// Whether this server has appeared in the membership.
     is_member: bool,
     /// Whether `peers.json`, the operator's file for recovery from quorum loss, has just been applied.
@@ -96,8 +96,8 @@ impl RaftNode {
             fsm,
             requests,
             appended_at_snapshot: 0,
-            compacting: Arc::default(),
-            synced: LastSynced::default(),
+            is_writing_snapshot: Arc::default(),
+            last_synced: LastSynced::default(),
             is_member: false,
             peers_file_applied: false,
             joint_config_since: None,
@@ -146,7 +146,7 @@ impl RaftNode {
                     if let Some(active) = running.take() {
                         self.stop(active).await;
                     }
-                    self.shared.published.watchers.wake_all();
+                    self.shared.published_state.watchers.wake_all();
                     drop(self);
                     let _ignored = done.send(());
                     return;
@@ -181,7 +181,7 @@ impl RaftNode {
                     backoff.reset();
                 }
                 NodeEvent::Retry => {
-                    if self.shared.published.halt_reason.get().is_some() {
+                    if self.shared.published_state.halt_reason.get().is_some() {
                         continue;
                     }
                     match self.start(false).await {
@@ -211,7 +211,7 @@ impl RaftNode {
     async fn supervise(&mut self, active: &RunningNode) -> NodeEvent {
         let mut log_failure = active.core.log.watch_failure();
         let mut metrics = active.core.raft.server_metrics();
-        let mut applied = self.shared.published.index.subscribe();
+        let mut applied = self.shared.published_state.index.subscribe();
         let mut exclusion = self.shared.exclusion.subscribe();
         let mut next_snapshot_check = Instant::now() + self.next_snapshot_interval();
         let (mut next_idle_check, mut appended_bytes, mut last_attempt_index) =
@@ -223,7 +223,7 @@ impl RaftNode {
                 request = self.requests.recv() => return NodeEvent::Request(request),
                 reason = wait_for_log_failure(&mut log_failure) => return NodeEvent::Failed(reason),
                 changed = metrics.changed() => if changed.is_err() {
-                    let reason = match self.shared.published.halt_reason.get() {
+                    let reason = match self.shared.published_state.halt_reason.get() {
                         Some(reason) => Arc::clone(reason),
                         None => "Raft has stopped".into(),
                     };
@@ -245,7 +245,7 @@ impl RaftNode {
                     let exceeds_byte_limit = appended_bytes.saturating_sub(self.appended_at_snapshot) >= self.config.limits.snapshot_bytes;
                     // A failed snapshot is retried at the regular interval.
                     if appended_bytes - previous_bytes < IDLE_BYTES && (exceeds_byte_limit || self.is_snapshot_due(last_attempt_index)) {
-                        last_attempt_index = self.shared.published.applied_count();
+                        last_attempt_index = self.shared.published_state.applied_count();
                         self.compact(&active.core);
                     }
                     if leads_other_voters {
@@ -266,7 +266,7 @@ impl RaftNode {
     /// Whether the entries since the last snapshot, and since entry `from`, reach the snapshot threshold.
     fn is_snapshot_due(&self, from: u64) -> bool {
         let baseline = self.shared.snapshots.newest().map_or(0, |file| file.index()).max(from);
-        self.shared.published.applied_count().saturating_sub(baseline) >= self.config.limits.snapshot_threshold
+        self.shared.published_state.applied_count().saturating_sub(baseline) >= self.config.limits.snapshot_threshold
     }
 
     fn next_snapshot_interval(&self) -> Duration {

@@ -67,27 +67,27 @@ fn parse_peers(bytes: &[u8], local_id: ServerId) -> Result<BTreeMap<ServerId, (S
 /// A membership that overrides all those in the log up to an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MembershipOverride {
-    pub(crate) through: LogId,
-    pub(crate) servers: Membership,
+    pub(crate) last_covered: LogId,
+    pub(crate) membership: Membership,
 }
 
 impl MembershipOverride {
     /// Whether an entry predates the recovery. If another server's log won the election, some indexes now hold entries
     /// of newer terms, whose memberships are not overridden.
     fn covers(&self, id: LogId) -> bool {
-        id.index <= self.through.index && id.leader_id.term <= self.through.leader_id.term
+        id.index <= self.last_covered.index && id.leader_id.term <= self.last_covered.leader_id.term
     }
     /// Applies the override to an entry.
     pub(crate) fn apply_to_entry(&self, mut entry: Entry) -> Entry {
         if self.covers(entry.log_id) && matches!(entry.payload, EntryPayload::Membership(_)) {
-            entry.payload = EntryPayload::Membership(self.servers.clone());
+            entry.payload = EntryPayload::Membership(self.membership.clone());
         }
         entry
     }
     /// Applies the override to a stored membership.
     pub(crate) fn apply_to_stored(&self, stored: StoredMembership) -> StoredMembership {
         match stored.log_id() {
-            Some(id) if self.covers(*id) => StoredMembership::new(Some(*id), self.servers.clone()),
+            Some(id) if self.covers(*id) => StoredMembership::new(Some(*id), self.membership.clone()),
             _ => stored,
         }
     }
@@ -96,10 +96,12 @@ impl MembershipOverride {
 /// The content of `recovered.json`.
 #[derive(Serialize, Deserialize)]
 struct RecoveredFile {
-    through: u64,
+    #[serde(rename = "through")]
+    last_covered_index: u64,
     /// Early builds did not write the term.
     #[serde(default)]
-    term: Option<u64>,
+    #[serde(rename = "term")]
+    last_covered_term: Option<u64>,
     servers: StoredServers,
 }
 
@@ -117,7 +119,7 @@ fn read_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, OpenError> {
 pub(crate) fn load_override(
     disk: &dyn Disk,
     directory: &DataDir,
-    last: Option<LogId>,
+    last_log_id: Option<LogId>,
     known_membership: &Membership,
 ) -> Result<Option<(MembershipOverride, OverrideSource)>, OpenError> {
     let names = disk.list(directory.path()).map_err(io_error("read data directory", directory.path()))?;
@@ -131,13 +133,13 @@ pub(crate) fn load_override(
         let stored: RecoveredFile =
             serde_json::from_slice(&read_file(disk, &recovered_path)?).map_err(|error| invalid(error.to_string()))?;
         let servers = stored.servers.into_membership().map_err(invalid)?;
-        let through = log_id(stored.term.unwrap_or(u64::MAX), stored.through);
-        return Ok(Some((MembershipOverride { through, servers }, OverrideSource::EarlierRecovery)));
+        let last_covered = log_id(stored.last_covered_term.unwrap_or(u64::MAX), stored.last_covered_index);
+        return Ok(Some((MembershipOverride { last_covered, membership: servers }, OverrideSource::EarlierRecovery)));
     }
     let path = directory.path().join(PEERS_FILE);
     let invalid = |reason| OpenError::InvalidPeersFile { path: path.clone(), reason };
     let peers = parse_peers(&read_file(disk, &path)?, directory.server_id).map_err(invalid)?;
-    let Some(through) = last else {
+    let Some(last_covered) = last_log_id else {
         return Err(invalid(
             "the log of this server is empty: there is nothing to recover; remove the file".to_owned(),
         ));
@@ -148,11 +150,15 @@ pub(crate) fn load_override(
     let nodes = peers.iter().map(|(id, (address, _))| (*id, Server { name: name(id), address: address.clone() }));
     let nodes: BTreeMap<ServerId, Server> = nodes.collect();
     let servers = Membership::new(vec![voters], nodes).map_err(|error| invalid(error.to_string()))?;
-    let (index, term) = (through.index, Some(through.leader_id.term));
-    let bytes = serde_json::to_vec(&RecoveredFile { through: index, term, servers: StoredServers::from(&servers) });
+    let (index, last_covered_term) = (last_covered.index, Some(last_covered.leader_id.term));
+    let bytes = serde_json::to_vec(&RecoveredFile {
+        last_covered_index: index,
+        last_covered_term,
+        servers: StoredServers::from(&servers),
+    });
     write_atomic(disk, &recovered_path, &bytes.map_err(|error| invalid(error.to_string()))?)
         .map_err(io_error("write", &recovered_path))?;
-    Ok(Some((MembershipOverride { through, servers }, OverrideSource::PeersFile)))
+    Ok(Some((MembershipOverride { last_covered, membership: servers }, OverrideSource::PeersFile)))
 }
 
 /// Whether the override comes from a new `peers.json` or from an earlier recovery.
@@ -194,7 +200,7 @@ mod tests {
 
     #[test]
     fn newer_entry_at_an_old_index_is_not_overridden() {
-        let membership_override = MembershipOverride { through: log_id(3, 9), servers: Membership::default() };
+        let membership_override = MembershipOverride { last_covered: log_id(3, 9), membership: Membership::default() };
         for (term, index, covered) in [(2, 4, true), (3, 9, true), (4, 9, false), (4, 10, false)] {
             assert_eq!(membership_override.covers(log_id(term, index)), covered, "entry {index} of term {term}");
         }

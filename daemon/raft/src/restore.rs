@@ -115,9 +115,9 @@ impl Spool {
     pub(crate) fn apply_chunk(
         &mut self,
         chunk: RestoreChunk,
-        prepared: impl FnOnce(u64) -> Option<State>,
+        take_decoded_state: impl FnOnce(u64) -> Option<State>,
     ) -> Result<ChunkOutcome, ApplyError> {
-        let outcome = self.write_chunk(chunk, prepared)?;
+        let outcome = self.write_chunk(chunk, take_decoded_state)?;
         if !matches!(outcome, ChunkOutcome::Incomplete) {
             self.clear();
         }
@@ -127,7 +127,7 @@ impl Spool {
     fn write_chunk(
         &mut self,
         chunk: RestoreChunk,
-        prepared: impl FnOnce(u64) -> Option<State>,
+        take_decoded_state: impl FnOnce(u64) -> Option<State>,
     ) -> Result<ChunkOutcome, ApplyError> {
         let disk_error = |error: io::Error| {
             let path = self.path.display();
@@ -152,7 +152,7 @@ impl Spool {
             }
             // Do not advance `next_offset` here, so that this chunk can be applied again after a disk failure.
             Some(total_size) if total_size == end => {
-                let state = match prepared(chunk.restore_id) {
+                let state = match take_decoded_state(chunk.restore_id) {
                     Some(state) => state,
                     None => {
                         let read = archive::read(&mut FileReader::new(Arc::clone(file)), u64::MAX, self.command_set);

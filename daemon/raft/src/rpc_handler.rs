@@ -92,9 +92,9 @@ impl Raft {
                 };
                 let request = AppendEntriesRequest {
                     vote: append_header.vote.into(),
-                    prev_log_id: wire::from_wire_id(append_header.previous),
+                    prev_log_id: wire::from_wire_id(append_header.prev_log_id),
                     entries,
-                    leader_commit: wire::from_wire_id(append_header.committed),
+                    leader_commit: wire::from_wire_id(append_header.leader_commit),
                 };
                 let arrived_at = Instant::now();
                 let order_guard = shared
@@ -218,10 +218,16 @@ fn id_conflict(shared: &NodeShared, core: &Core, header: &Header) -> Option<Reje
     let member = servers.get(&header.from)?;
     let mut senders = shared.senders.0.lock().unwrap_or_else(PoisonError::into_inner);
     let claimants = senders.entry(header.from).or_default();
-    let is_other_process = |last: &&Sender| {
-        last.instance != header.instance && last.address != header.address && last.address == member.address
+    let is_other_process = |last_accepted: &&Sender| {
+        last_accepted.instance != header.instance
+            && last_accepted.address != header.address
+            && last_accepted.address == member.address
     };
-    let since_request = claimants.last_accepted.as_ref().filter(is_other_process).map(|last| last.last_seen.elapsed());
+    let since_request = claimants
+        .last_accepted
+        .as_ref()
+        .filter(is_other_process)
+        .map(|last_accepted| last_accepted.last_seen.elapsed());
     // A leader also hears from followers through their responses, at the membership's address or the one discovered
     // since.
     let is_discovered = || shared.server(header.from).is_some_and(|found| found.address == header.address);
@@ -292,24 +298,27 @@ async fn handle_vote(shared: &NodeShared, method: Method, wire_request: WireVote
     if let Some(text) = removal_reason(shared, &core, &wire_request.header) {
         return reject(RejectReason::Removed, text);
     }
-    let last = wire::from_wire_id(wire_request.last);
+    let last_log_id = wire::from_wire_id(wire_request.last_log_id);
     // In a cluster's first election every log but the candidate's is empty. Later, an empty log was lost or belongs to
     // a new server, and neither may decide what was committed.
-    if core.log.is_empty() && last.is_some_and(|last| last.index > 1) {
+    if core.log.is_empty() && last_log_id.is_some_and(|last_log_id| last_log_id.index > 1) {
         return reject(
             RejectReason::Unavailable,
             "its log is empty, so it does not vote until the leader has replicated to it",
         );
     }
-    let request =
-        VoteRequest { vote: wire_request.vote.into(), last_log_id: last, leadership_transfer: wire_request.transfer };
+    let request = VoteRequest {
+        vote: wire_request.vote.into(),
+        last_log_id,
+        leadership_transfer: wire_request.is_leadership_transfer,
+    };
     let response =
         if method == Method::RaftVote { core.raft.vote(request).await } else { core.raft.pre_vote(request).await };
     match response {
         Ok(response) => Reply::Accepted(WireVoteResponse {
             vote: (&response.vote).into(),
             granted: response.vote_granted,
-            last: wire::wire_id(response.last_log_id),
+            last_log_id: wire::wire_id(response.last_log_id),
         }),
         Err(error) => stopped_reply(error),
     }
@@ -321,7 +330,7 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
         id: shared.id,
         name: shared.local.name.clone(),
         instance: shared.instance,
-        last: wire::wire_id(core.as_ref().and_then(|core| core.log.last())),
+        last_log_id: wire::wire_id(core.as_ref().and_then(|core| core.log.last())),
         // A removed server may rejoin with its data. One whose directory was lost or copied may not.
         exclusion: shared
             .exclusion_reason()
@@ -349,14 +358,14 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
                 shared.exclude(rejection.reason, &rejection.message);
             }
         }
-        ControlMessage::TransferLeader { header, vote, to, last } => {
+        ControlMessage::TransferLeader { header, vote, to, last_log_id } => {
             let core = match admit(shared, &header, RequestKind::Vote) {
                 Ok(core) => core,
                 Err(rejection) => return rejection,
             };
             let vote: Vote = vote.into();
             let request: TransferLeaderRequest<RaftTypes> =
-                TransferLeaderRequest::new(vote, to, wire::from_wire_id(last));
+                TransferLeaderRequest::new(vote, to, wire::from_wire_id(last_log_id));
             let handled: Result<_, Fatal<RaftTypes>> = core.raft.handle_transfer_leader(request).await;
             match handled {
                 Ok(Ok(())) => {}

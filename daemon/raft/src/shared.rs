@@ -48,7 +48,7 @@ pub(crate) struct NodeShared {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) runtime: Runtime,
     pub(crate) limits: Limits,
-    pub(crate) published: Arc<PublishedState>,
+    pub(crate) published_state: Arc<PublishedState>,
     pub(crate) snapshots: Arc<Snapshots>,
     /// `None` while Raft is not running; `unavailable_reason` then says why.
     pub(crate) core: ArcSwapOption<Core>,
@@ -96,7 +96,7 @@ impl NodeShared {
     pub(crate) fn new(
         config: &Config,
         id: ServerId,
-        published: Arc<PublishedState>,
+        published_state: Arc<PublishedState>,
         snapshots: Arc<Snapshots>,
     ) -> Self {
         let opening_error = ProposeError::Storage { reason: "it is being opened".into() };
@@ -108,7 +108,7 @@ impl NodeShared {
             disk: Arc::clone(&config.disk),
             runtime: config.runtime.clone(),
             limits: config.limits.clone(),
-            published,
+            published_state,
             snapshots,
             core: ArcSwapOption::empty(),
             unavailable_reason: ArcSwap::from_pointee(opening_error),
@@ -240,12 +240,12 @@ impl NodeShared {
     /// The newest entry that a server acknowledged in a term of this leader.
     pub(crate) fn acknowledged(&self, server: ServerId, term: u64) -> Option<LogId> {
         let by_server = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
-        by_server.get(&server).filter(|(entry_term, _)| *entry_term == term).and_then(|(_, last)| *last)
+        by_server.get(&server).filter(|(entry_term, _)| *entry_term == term).and_then(|(_, last_log_id)| *last_log_id)
     }
-    pub(crate) fn record_acknowledged(&self, server: ServerId, term: u64, last: Option<LogId>) {
+    pub(crate) fn record_acknowledged(&self, server: ServerId, term: u64, last_log_id: Option<LogId>) {
         let mut by_server = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = by_server.entry(server).or_default();
-        *entry = if entry.0 == term { (term, entry.1.max(last)) } else { (term, last) };
+        *entry = if entry.0 == term { (term, entry.1.max(last_log_id)) } else { (term, last_log_id) };
     }
     /// Forgets what a server acknowledged, so that it can rejoin with a shorter log.
     pub(crate) fn clear_acknowledged(&self, server: ServerId) {
@@ -257,7 +257,7 @@ impl NodeShared {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        run_blocking(self.runtime.pool.is_inline(), work).await
+        run_blocking(self.runtime.blocking_pool.is_inline(), work).await
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn header(applied: &AppliedState, created: Time) -> SnapshotHeader {
         created,
         release: env!("CARGO_PKG_VERSION").to_owned(),
         empty: applied.last_log_id.is_none(),
-        membership_at: applied.membership.log_id().map(|id| (id.index, id.leader_id.term)),
+        membership_index_and_term: applied.membership.log_id().map(|id| (id.index, id.leader_id.term)),
         servers: applied.membership.membership().into(),
     }
 }
@@ -58,7 +58,7 @@ pub(crate) fn header(applied: &AppliedState, created: Time) -> SnapshotHeader {
 /// Converts a header into openraft's metadata.
 fn meta(header: &SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
     let membership = header.servers.clone().into_membership().map_err(SnapshotError::Damaged)?;
-    let membership_log_id: Option<LogId> = header.membership_at.map(|(index, term)| log_id(term, index));
+    let membership_log_id: Option<LogId> = header.membership_index_and_term.map(|(index, term)| log_id(term, index));
     Ok(SnapshotMeta {
         last_log_id: (!header.empty).then(|| log_id(header.term, header.index)),
         last_membership: StoredMembership::new(membership_log_id, membership),
@@ -88,12 +88,12 @@ impl Snapshots {
         }
         // Names start with the zero-padded index, so they sort in snapshot order.
         let mut retained = Vec::new();
-        let (mut intact, mut newest) = (None, None);
+        let (mut intact_older_name, mut newest) = (None, None);
         let count = names.len();
         for (index, name) in names.iter().enumerate() {
             let path = directory.join(name);
             let to_open_error = |source| {
-                let advice = match intact {
+                let advice = match intact_older_name {
                     Some(older) => format!("remove it, and the server starts from {older}"),
                     None => format!("replace it with an intact copy; or, {}", recovery_advice(directory)),
                 };
@@ -115,7 +115,7 @@ impl Snapshots {
             } else {
                 let meta = match archive::read_header(&mut reader).and_then(|header| meta(&header)) {
                     Ok(meta) => {
-                        intact = Some(name);
+                        intact_older_name = Some(name);
                         meta
                     }
                     Err(error) => {

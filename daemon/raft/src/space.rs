@@ -63,7 +63,7 @@ pub(crate) struct SpaceMonitor {
     path: PathBuf,
     /// The bytes that must be free for a normal write.
     min_free: u64,
-    free: AtomicU64,
+    cached_free_bytes: AtomicU64,
     checked_at: AtomicI64,
     /// Whether the last write of each priority was rejected.
     is_rejecting: [AtomicBool; 2],
@@ -72,7 +72,7 @@ pub(crate) struct SpaceMonitor {
 impl SpaceMonitor {
     pub(crate) const fn new(disk: Arc<dyn Disk>, path: PathBuf, min_free: u64) -> Self {
         let is_rejecting = [AtomicBool::new(false), AtomicBool::new(false)];
-        Self { disk, path, min_free, free: AtomicU64::new(0), checked_at: AtomicI64::new(0), is_rejecting }
+        Self { disk, path, min_free, cached_free_bytes: AtomicU64::new(0), checked_at: AtomicI64::new(0), is_rejecting }
     }
 
     /// Fails if there is too little free space for a write of this priority.
@@ -102,7 +102,7 @@ impl SpaceMonitor {
 
     /// The free bytes. Cached for 50 ms, except while space is low.
     fn free(&self, now: Time) -> u64 {
-        let mut free = self.free.load(Ordering::Relaxed);
+        let mut free = self.cached_free_bytes.load(Ordering::Relaxed);
         let age = now.0.saturating_sub(self.checked_at.load(Ordering::Relaxed));
         if free < self.min_free || !(0..CACHE_NANOS).contains(&age) {
             match self.disk.free_bytes(&self.path) {
@@ -113,7 +113,7 @@ impl SpaceMonitor {
                     free = u64::MAX;
                 }
             }
-            self.free.store(free, Ordering::Relaxed);
+            self.cached_free_bytes.store(free, Ordering::Relaxed);
             self.checked_at.store(now.0, Ordering::Relaxed);
         }
         free

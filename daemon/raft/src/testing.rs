@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Debug)]
 pub(crate) struct TempDir(pub(crate) PathBuf);
 
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_DIRECTORY_ID: AtomicU64 = AtomicU64::new(0);
 
 impl TempDir {
     pub(crate) fn new(name: &str) -> Self {
-        let unique = format!("nomadd-raft-{name}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let unique =
+            format!("nomadd-raft-{name}-{}-{}", std::process::id(), NEXT_DIRECTORY_ID.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(unique);
         std::fs::create_dir_all(&path).unwrap();
         Self(path)

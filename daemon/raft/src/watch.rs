@@ -28,7 +28,7 @@ pub(crate) struct Watchers {
     next_id: AtomicU64,
     /// The number of watchers of single objects; the leader always watches some tables. The lock guarantees that a
     /// watcher added after a read of this count sees the state published before that read.
-    count: Mutex<usize>,
+    object_watcher_count: Mutex<usize>,
 }
 
 fn shard(key: &WatchKey) -> usize {
@@ -44,7 +44,7 @@ fn is_table(key: &WatchKey) -> bool {
 impl Default for Watchers {
     fn default() -> Self {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
-        Self { shards, next_id: AtomicU64::new(0), count: Mutex::default() }
+        Self { shards, next_id: AtomicU64::new(0), object_watcher_count: Mutex::default() }
     }
 }
 
@@ -52,14 +52,14 @@ impl Watchers {
     fn shard(&self, index: usize) -> MutexGuard<'_, BTreeMap<u64, Waiter>> {
         self.shards[index % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn count(&self) -> MutexGuard<'_, usize> {
-        self.count.lock().unwrap_or_else(PoisonError::into_inner)
+    fn object_watcher_count(&self) -> MutexGuard<'_, usize> {
+        self.object_watcher_count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn watch(self: &Arc<Self>, keys: impl IntoIterator<Item = WatchKey>) -> Watcher {
         let keys: Vec<_> = keys.into_iter().collect();
-        let is_counted = !keys.iter().all(is_table);
-        *self.count() += usize::from(is_counted);
+        let watches_objects = !keys.iter().all(is_table);
+        *self.object_watcher_count() += usize::from(watches_objects);
         let wake = Arc::new(Notify::new());
         let mut registrations = Vec::new();
         for key in keys {
@@ -67,13 +67,13 @@ impl Watchers {
             self.shard(shard_index).insert(id, Waiter { key, wake: Arc::clone(&wake) });
             registrations.push((shard_index, id));
         }
-        Watcher { watchers: Arc::clone(self), registrations, wake, is_counted }
+        Watcher { watchers: Arc::clone(self), registrations, wake, watches_objects }
     }
 
     /// Wakes the watchers of the changed keys. Usually no single object is watched, and thousands of keys can be
     /// skipped.
     pub(crate) fn wake(&self, mut keys: Vec<WatchKey>) {
-        if *self.count() == 0 {
+        if *self.object_watcher_count() == 0 {
             keys.retain(is_table);
         }
         keys.sort_unstable();
@@ -99,7 +99,7 @@ impl Watchers {
 pub struct Watcher {
     watchers: Arc<Watchers>,
     registrations: Vec<(usize, u64)>,
-    is_counted: bool,
+    watches_objects: bool,
     wake: Arc<Notify>,
 }
 
@@ -116,7 +116,7 @@ impl Drop for Watcher {
         for (shard_index, id) in &self.registrations {
             self.watchers.shard(*shard_index).remove(id);
         }
-        *self.watchers.count() -= usize::from(self.is_counted);
+        *self.watchers.object_watcher_count() -= usize::from(self.watches_objects);
     }
 }
 
@@ -154,6 +154,6 @@ mod tests {
     fn dropped_watcher_is_unregistered() {
         let watchers = Arc::new(Watchers::default());
         drop(watchers.watch([WatchKey::Node(NodeId([1; 16])), WatchKey::Table(Table::Jobs)]));
-        assert!(*watchers.count() == 0 && (0..SHARDS).all(|index| watchers.shard(index).is_empty()));
+        assert!(*watchers.object_watcher_count() == 0 && (0..SHARDS).all(|index| watchers.shard(index).is_empty()));
     }
 }

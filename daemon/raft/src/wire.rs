@@ -91,9 +91,11 @@ pub(crate) struct AppendHeader {
     pub(crate) sequence: u64,
     pub(crate) vote: WireVote,
     #[serde(default)]
-    pub(crate) previous: Option<WireLogId>,
+    #[serde(rename = "previous")]
+    pub(crate) prev_log_id: Option<WireLogId>,
     #[serde(default)]
-    pub(crate) committed: Option<WireLogId>,
+    #[serde(rename = "committed")]
+    pub(crate) leader_commit: Option<WireLogId>,
 }
 
 /// The result of an append.
@@ -115,16 +117,19 @@ pub(crate) struct WireVoteRequest {
     pub(crate) header: Header,
     pub(crate) vote: WireVote,
     #[serde(default)]
-    pub(crate) last: Option<WireLogId>,
+    #[serde(rename = "last")]
+    pub(crate) last_log_id: Option<WireLogId>,
     #[serde(default)]
-    pub(crate) transfer: bool,
+    #[serde(rename = "transfer")]
+    pub(crate) is_leadership_transfer: bool,
 }
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct WireVoteResponse {
     pub(crate) vote: WireVote,
     pub(crate) granted: bool,
     #[serde(default)]
-    pub(crate) last: Option<WireLogId>,
+    #[serde(rename = "last")]
+    pub(crate) last_log_id: Option<WireLogId>,
 }
 
 /// A chunk of a snapshot. An empty chunk polls for progress.
@@ -134,17 +139,20 @@ pub(crate) struct SnapshotChunk {
     pub(crate) header: Header,
     pub(crate) vote: WireVote,
     #[serde(default)]
-    pub(crate) last: Option<WireLogId>,
+    #[serde(rename = "last")]
+    pub(crate) last_log_id: Option<WireLogId>,
     /// The snapshot's total size in bytes.
     pub(crate) size: u64,
     /// The CRC-32C of the whole snapshot.
-    pub(crate) checksum: u32,
+    #[serde(rename = "checksum")]
+    pub(crate) file_checksum: u32,
     pub(crate) offset: u64,
     #[serde(default)]
     pub(crate) data: nomadd_model::Bytes,
     /// CRC-32C of `data`.
     #[serde(default)]
-    pub(crate) crc: u32,
+    #[serde(rename = "crc")]
+    pub(crate) data_crc: u32,
 }
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SnapshotChunkResponse {
@@ -171,7 +179,8 @@ pub(crate) enum ControlMessage {
         header: Header,
         vote: WireVote,
         to: ServerId,
-        last: Option<WireLogId>,
+        #[serde(rename = "last")]
+        last_log_id: Option<WireLogId>,
     },
     /// Asks a server to identify itself. The header's `to` is ignored.
     #[serde(rename = "Who")]
@@ -197,7 +206,8 @@ pub(crate) struct ControlResponse {
     pub(crate) instance: u64,
     /// Its last entry.
     #[serde(default)]
-    pub(crate) last: Option<WireLogId>,
+    #[serde(rename = "last")]
+    pub(crate) last_log_id: Option<WireLogId>,
     /// Why it is excluded, if it is.
     #[serde(default)]
     #[serde(rename = "refused")]
@@ -248,17 +258,17 @@ pub(crate) enum Reply<T> {
 pub(crate) fn write_append(header: &AppendHeader, entries: &[Entry]) -> Result<Vec<u8>, RpcError> {
     let codec_error = |error| RpcError::Codec(CodecError::Encode(error));
     let header = encode(header)?;
-    let mut stored = Vec::with_capacity(entries.len());
+    let mut encoded_entries = Vec::with_capacity(entries.len());
     let mut size = 4 + header.len();
     for entry in entries {
         let encoded = record::encode_entry(entry).map_err(codec_error)?;
         size += 4 + encoded.header.len() + encoded.payload.len();
-        stored.push(encoded);
+        encoded_entries.push(encoded);
     }
     let mut bytes = Vec::with_capacity(size);
     bytes.extend_from_slice(&(header.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&header);
-    for encoded in stored {
+    for encoded in encoded_entries {
         bytes.extend_from_slice(&((encoded.header.len() + encoded.payload.len()) as u32).to_le_bytes());
         bytes.extend_from_slice(&encoded.header);
         bytes.extend_from_slice(&encoded.payload);
@@ -311,12 +321,12 @@ mod tests {
             payload: EntryPayload::Normal(Proposal::from_stored(Bytes::from(vec![7; index as usize]))),
         };
         let header =
-            AppendHeader { stream: 4, sequence: 2, previous: Some(log_id(2, 9).into()), ..AppendHeader::default() };
+            AppendHeader { stream: 4, sequence: 2, prev_log_id: Some(log_id(2, 9).into()), ..AppendHeader::default() };
         let entries: Vec<Entry> = (10..20).map(entry).collect();
         let bytes = write_append(&header, &entries).unwrap();
         let (decoded_header, decoded_entries) = read_append(&bytes).unwrap();
         assert_eq!(
-            (decoded_header.stream, decoded_header.sequence, from_wire_id(decoded_header.previous)),
+            (decoded_header.stream, decoded_header.sequence, from_wire_id(decoded_header.prev_log_id)),
             (4, 2, Some(log_id(2, 9)))
         );
         assert_eq!(
@@ -347,6 +357,6 @@ mod tests {
         let newer =
             Newer { header: Header::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
         let decoded: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap();
-        assert_eq!((decoded.vote.term, decoded.last, decoded.transfer), (5, None, false));
+        assert_eq!((decoded.vote.term, decoded.last_log_id, decoded.is_leadership_transfer), (5, None, false));
     }
 }

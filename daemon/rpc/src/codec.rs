@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn decoding_arbitrary_bytes_never_panics() {
         let tunnel = TunnelHello::Reverse { id: [7; 16], node_id: Default::default(), secret: Default::default() };
-        let seeds = [
+        let valid_messages = [
             encode(&NodeRegisterRequest::default()).unwrap(),
             encode(&NodeAllocationUpdateRequest { updates: vec![Default::default(); 3], ..Default::default() })
                 .unwrap(),
@@ -130,7 +130,7 @@ mod tests {
             encode(&ServerHelloResponse { members: vec![Default::default(); 3], ..Default::default() }).unwrap(),
             encode(&tunnel).unwrap(),
         ];
-        assert_eq!(decode::<TunnelHello>(&seeds[4]).unwrap(), tunnel);
+        assert_eq!(decode::<TunnelHello>(&valid_messages[4]).unwrap(), tunnel);
         let mut rng_state = 0x9e37_79b9_u32;
         let mut random = move |bound: usize| {
             rng_state ^= rng_state << 13;
@@ -139,7 +139,7 @@ mod tests {
             rng_state as usize % bound.max(1)
         };
         for round in 0..20_000 {
-            let mut bytes = seeds[round % seeds.len()].clone();
+            let mut bytes = valid_messages[round % valid_messages.len()].clone();
             for _ in 0..=random(4) {
                 match random(3) {
                     0 => bytes.truncate(random(bytes.len() + 1)),

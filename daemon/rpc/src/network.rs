@@ -237,9 +237,9 @@ impl Network {
 
 /// Runs HTTP/2's futures as async tasks of the agent.
 #[derive(Clone, Debug)]
-pub(crate) struct TaskExecutor(pub(crate) Runtime);
+pub(crate) struct Http2Executor(pub(crate) Runtime);
 
-impl<F> hyper::rt::Executor<F> for TaskExecutor
+impl<F> hyper::rt::Executor<F> for Http2Executor
 where
     F: Future<Output = ()> + Send + 'static,
 {

@@ -66,7 +66,7 @@ impl std::fmt::Display for Role {
 
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkEnd {
+pub enum LinkCloseReason {
     /// The other side closed it, or its host reset it: the host is alive.
     Closed,
     /// The peer stopped responding to pings: its host or the network is down.
@@ -76,17 +76,17 @@ pub enum LinkEnd {
 /// A handle to observe a connection closing. Clones observe the same connection.
 #[derive(Clone, Debug)]
 pub struct Link {
-    end: watch::Receiver<Option<LinkEnd>>,
+    close_reason: watch::Receiver<Option<LinkCloseReason>>,
     /// `None` in process.
     stats: Option<Arc<ConnectionStats>>,
 }
 
-/// Reports how a connection ended. Dropping it reports [`LinkEnd::Closed`].
+/// Reports how a connection ended. Dropping it reports [`LinkCloseReason::Closed`].
 #[derive(Debug)]
-pub(crate) struct LinkCloser(watch::Sender<Option<LinkEnd>>);
+pub(crate) struct LinkCloser(watch::Sender<Option<LinkCloseReason>>);
 
 impl LinkCloser {
-    pub(crate) fn close(&self, end: LinkEnd) {
+    pub(crate) fn close(&self, end: LinkCloseReason) {
         self.0.send_replace(Some(end));
     }
 }
@@ -100,22 +100,22 @@ impl Link {
         Self::with_stats(Some(stats))
     }
     fn with_stats(stats: Option<Arc<ConnectionStats>>) -> (LinkCloser, Self) {
-        let (sender, end) = watch::channel(None);
-        (LinkCloser(sender), Self { end, stats })
+        let (sender, close_reason) = watch::channel(None);
+        (LinkCloser(sender), Self { close_reason, stats })
     }
     /// The time since data was last received; both sides ping every second. Zero in process.
     pub fn idle_time(&self) -> Duration {
         self.stats.as_ref().map_or(Duration::ZERO, |stats| stats.idle_time())
     }
     /// How the connection ended, or `None` while it is open.
-    pub fn end(&self) -> Option<LinkEnd> {
-        *self.end.borrow()
+    pub fn close_reason(&self) -> Option<LinkCloseReason> {
+        *self.close_reason.borrow()
     }
     /// Waits until the connection has ended. Call it after a subscription or tunnel ends. In process it returns
     /// `Closed`.
-    pub async fn wait_for_end(&self) -> LinkEnd {
-        let mut receiver = self.end.clone();
+    pub async fn wait_for_close(&self) -> LinkCloseReason {
+        let mut receiver = self.close_reason.clone();
         let end = receiver.wait_for(Option::is_some).await;
-        end.ok().and_then(|end| *end).unwrap_or(LinkEnd::Closed)
+        end.ok().and_then(|end| *end).unwrap_or(LinkCloseReason::Closed)
     }
 }

@@ -24,7 +24,7 @@ pub use files::{MinTlsVersion, TlsError, TlsFiles, TlsPolicy};
 pub(crate) use local_identity::LocalIdentity;
 pub(crate) use names::{CertificateRole, certificate_role, dns_names};
 pub use policy::cipher_suites;
-pub use trust::TrustStore;
+pub use trust::CaRemovalSignal;
 
 use files::KeyMaterial;
 use trust::Roots;
@@ -41,7 +41,7 @@ pub(crate) struct RustlsConfigs {
 pub(crate) struct Tls {
     current: ArcSwapOption<RustlsConfigs>,
     /// Whether other agents accept the current certificate. If not, loading another bad one does no harm.
-    is_accepted: AtomicBool,
+    is_accepted_by_peers: AtomicBool,
     local_identity: LocalIdentity,
     roots: Roots,
 }
@@ -50,8 +50,8 @@ impl Tls {
     /// A certificate that other agents would reject causes only a warning, because the agent must still start to manage
     /// its tasks.
     pub(crate) fn new(files: Option<&TlsFiles>, local_identity: LocalIdentity) -> Result<Self, TlsError> {
-        let (current, is_accepted) = (ArcSwapOption::empty(), AtomicBool::new(false));
-        let tls = Self { current, is_accepted, local_identity, roots: Roots::default() };
+        let (current, is_accepted_by_peers) = (ArcSwapOption::empty(), AtomicBool::new(false));
+        let tls = Self { current, is_accepted_by_peers, local_identity, roots: Roots::default() };
         files.map_or(Ok(()), |files| tls.reload(files))?;
         Ok(tls)
     }
@@ -62,13 +62,13 @@ impl Tls {
         let check_result = self.local_identity.check(files, &material, UnixTime::now());
         let is_accepted = check_result.is_ok();
         match check_result {
-            Err(error) if self.is_accepted.load(Ordering::Acquire) => return Err(error),
+            Err(error) if self.is_accepted_by_peers.load(Ordering::Acquire) => return Err(error),
             Err(error) => tracing::warn!("other agents will reject this agent's certificate: {error}"),
             Ok(()) => {}
         }
         let (configs, roots) = rpc_configs(files, material, self.local_identity.check_name)?;
         self.current.store(Some(Arc::new(configs)));
-        self.is_accepted.store(is_accepted, Ordering::Release);
+        self.is_accepted_by_peers.store(is_accepted, Ordering::Release);
         // Do this last: peers whose connections it closes reconnect at once.
         self.roots.replace(roots);
         Ok(())
@@ -77,8 +77,8 @@ impl Tls {
         self.current.load_full()
     }
     /// The signal that tells a new connection to close because a CA was removed. Call this before `current`.
-    pub(crate) fn trust(&self) -> Arc<TrustStore> {
-        self.roots.trust()
+    pub(crate) fn ca_removal_signal(&self) -> Arc<CaRemovalSignal> {
+        self.roots.ca_removal_signal()
     }
 }
 
@@ -142,9 +142,9 @@ impl Https {
         Ok(Self { current: ArcSwap::new(config), client_auth, roots })
     }
     /// The configuration for a new connection, and the signal that tells it to close because a CA was removed.
-    pub fn config(&self) -> (Arc<ServerConfig>, Arc<TrustStore>) {
-        let trust = self.roots.trust();
-        (self.current.load_full(), trust)
+    pub fn config(&self) -> (Arc<ServerConfig>, Arc<CaRemovalSignal>) {
+        let ca_removal = self.roots.ca_removal_signal();
+        (self.current.load_full(), ca_removal)
     }
     /// Reloads the files; on an error nothing changes.
     pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {

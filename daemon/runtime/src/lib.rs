@@ -15,7 +15,7 @@ pub mod tasks;
 
 pub use backoff::Backoff;
 pub use clock::Clock;
-pub use pool::Pool;
+pub use pool::BlockingPool;
 pub use random::RandomSource;
 pub use tasks::{TaskKind, Tasks};
 
@@ -29,7 +29,7 @@ pub struct Runtime {
     /// The registry of long-lived async tasks.
     pub tasks: Tasks,
     /// Runs computations and blocking work.
-    pub pool: Pool,
+    pub blocking_pool: BlockingPool,
 }
 
 impl Runtime {
@@ -39,7 +39,7 @@ impl Runtime {
             clock: Clock::system(),
             random: RandomSource::from_entropy(),
             tasks: Tasks::new(),
-            pool: Pool::with_threads(threads),
+            blocking_pool: BlockingPool::with_threads(threads),
         }
     }
 
@@ -50,7 +50,7 @@ impl Runtime {
             clock: Clock::manual(),
             random: RandomSource::from_seed(seed),
             tasks: Tasks::new(),
-            pool: Pool::inline(),
+            blocking_pool: BlockingPool::inline(),
         }
     }
 }

@@ -6,14 +6,14 @@ use tokio::sync::Semaphore;
 
 /// Runs work off the async reactor. Clones share the concurrency limit.
 #[derive(Clone, Debug)]
-pub struct Pool(Option<Arc<Semaphore>>);
+pub struct BlockingPool(Option<Arc<Semaphore>>);
 
 /// The work panicked, or the process is shutting down.
 #[derive(Debug, thiserror::Error)]
 #[error("the blocking operation did not finish: it panicked, or the agent is shutting down")]
 pub struct WorkAborted;
 
-impl Pool {
+impl BlockingPool {
     /// A pool that runs at most `max` operations at a time.
     pub fn with_threads(max: usize) -> Self {
         Self(Some(Arc::new(Semaphore::new(max.max(1)))))

@@ -105,7 +105,7 @@ fn print_result(name: &str, unit: &str, better: &str, samples: &[f64], value: f6
 }
 
 /// A cluster with nodes of four sizes, three datacenters, some racks, filled to different degrees.
-fn fleet_fixture(nodes: usize) -> Fixture {
+fn cluster_fixture(nodes: usize) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.add_nodes(nodes, configure_node);
     fixture
@@ -149,7 +149,7 @@ fn bench_job(id: &str, constrained: bool, count: i64) -> Job {
 
 /// Placements per second over consecutive evaluations of different jobs, with each plan committed in between.
 fn placement_rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
-    let mut fixture = fleet_fixture(nodes);
+    let mut fixture = cluster_fixture(nodes);
     let mut rates = Vec::new();
     for round in 0..ROUNDS {
         let id = format!("job-{round}");
@@ -173,7 +173,7 @@ fn placement_rates(nodes: usize, constrained: bool, count: i64) -> Vec<f64> {
 }
 
 fn cold_placement_rates(nodes: usize, constrained: bool) -> Vec<f64> {
-    let mut fixture = fleet_fixture(nodes);
+    let mut fixture = cluster_fixture(nodes);
     fixture.register(bench_job("cold", constrained, COUNT));
     (0..5)
         .map(|_| {
@@ -188,7 +188,7 @@ fn cold_placement_rates(nodes: usize, constrained: bool) -> Vec<f64> {
 
 /// Evaluations of jobs with one allocation.
 fn bench_small_jobs() {
-    let mut fixture = fleet_fixture(5_000);
+    let mut fixture = cluster_fixture(5_000);
     let mut samples = Vec::new();
     for round in 0..5 {
         let ids: Vec<String> = (0..200).map(|index| format!("small-{round}-{index}")).collect();
@@ -214,7 +214,7 @@ fn bench_small_jobs() {
 
 /// Compares plans with an exhaustive search that uses the same formulas.
 fn bench_quality(constrained: bool) {
-    let mut fixture = fleet_fixture(5_000);
+    let mut fixture = cluster_fixture(5_000);
     let (mut chosen_sum, mut best_sum, mut worst_spread) = (0.0, 0.0, 0.0f64);
     let mut violations = 0;
     let rounds = 10_000 / COUNT;
@@ -223,18 +223,18 @@ fn bench_quality(constrained: bool) {
         let job = fixture.register(bench_job(&id, constrained, COUNT));
         let evaluation = fixture.new_evaluation(&id, Trigger::JobRegister);
         let outcome = fixture.dry_run(&evaluation);
-        let mut replay = Replay::new(&fixture, &job);
+        let mut search = ExhaustiveSearch::new(&fixture, &job);
         let plan = outcome.plan.clone().unwrap();
         // Placements are numbered in the order in which they were made.
         let mut placements: Vec<_> = plan.placements.iter().flat_map(|batch| &batch.placements).collect();
         placements.sort_by_key(|placement| placement.index);
         for placement in placements {
-            let (best, chosen) = replay.place(placement.node_id);
+            let (best, chosen) = search.place(placement.node_id);
             violations += u32::from(chosen.is_none());
             chosen_sum += chosen.unwrap_or(0.0);
             best_sum += best;
         }
-        worst_spread = worst_spread.max(replay.spread_error());
+        worst_spread = worst_spread.max(search.spread_error());
         fixture.apply_outcome(&outcome);
     }
     let suffix = if constrained { " with a constraint, an affinity and a spread" } else { "" };
@@ -267,8 +267,8 @@ fn bench_quality(constrained: bool) {
     }
 }
 
-struct Replay {
-    rows: Vec<ReplayRow>,
+struct ExhaustiveSearch {
+    nodes: Vec<SearchNode>,
     by_id: BTreeMap<nomadd_model::NodeId, usize>,
     ask: ResourceAmount,
     count: f64,
@@ -276,7 +276,7 @@ struct Replay {
     spread: BTreeMap<&'static str, (f64, f64)>,
 }
 
-struct ReplayRow {
+struct SearchNode {
     capacity: ResourceAmount,
     used: ResourceAmount,
     feasible: bool,
@@ -285,18 +285,18 @@ struct ReplayRow {
     group_allocations: u32,
 }
 
-impl Replay {
+impl ExhaustiveSearch {
     fn new(fixture: &Fixture, job: &Job) -> Self {
         let ask = Ask::new(job, &job.task_groups[0], &fixture.state);
-        let mut rows = Vec::new();
+        let mut nodes = Vec::new();
         let mut by_id = BTreeMap::new();
         for node in fixture.state.nodes() {
             let usage = fixture.state.node_usage(node.id).unwrap();
-            by_id.insert(node.id, rows.len());
-            rows.push(ReplayRow {
+            by_id.insert(node.id, nodes.len());
+            nodes.push(SearchNode {
                 capacity: nomadd_scheduler::fleet::capacity(node),
                 used: ResourceAmount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
-                feasible: feasible::is_in_scope(job, node) && feasible::check_all(&ask, node).is_ok(),
+                feasible: feasible::is_in_pool_and_datacenters(job, node) && feasible::check_all(&ask, node).is_ok(),
                 affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.matches(node)))).sum(),
                 datacenter: ["dc1", "dc2", "dc3"].into_iter().find(|name| node.datacenter == *name).unwrap(),
                 group_allocations: 0,
@@ -308,22 +308,29 @@ impl Replay {
         } else {
             targets.map(|(name, target_count)| (name, (target_count, 0.0))).into()
         };
-        Self { rows, by_id, ask: ask.amount, count: COUNT as f64, has_affinity: !job.affinities.is_empty(), spread }
+        Self {
+            nodes,
+            by_id,
+            ask: ask.resource_amount,
+            count: COUNT as f64,
+            has_affinity: !job.affinities.is_empty(),
+            spread,
+        }
     }
 
-    fn score(&self, row: &ReplayRow) -> Option<f64> {
-        let used = row.used.plus(self.ask);
-        if !row.feasible || row.used.exceeded_dimension(self.ask, row.capacity).is_some() {
+    fn score(&self, search_node: &SearchNode) -> Option<f64> {
+        let used = search_node.used.plus(self.ask);
+        if !search_node.feasible || search_node.used.exceeded_dimension(self.ask, search_node.capacity).is_some() {
             return None;
         }
-        let mut scores = vec![binpack::fit_score(Algorithm::Binpack, used, row.capacity)];
-        if row.group_allocations > 0 {
-            scores.push(-(f64::from(row.group_allocations) + 1.0) / self.count);
+        let mut scores = vec![binpack::fit_score(Algorithm::Binpack, used, search_node.capacity)];
+        if search_node.group_allocations > 0 {
+            scores.push(-(f64::from(search_node.group_allocations) + 1.0) / self.count);
         }
         if self.has_affinity {
-            scores.push(row.affinity);
+            scores.push(search_node.affinity);
         }
-        if let Some((target_count, used)) = self.spread.get(row.datacenter) {
+        if let Some((target_count, used)) = self.spread.get(search_node.datacenter) {
             let boost = (target_count - (used + 1.0)) / target_count;
             if boost != 0.0 {
                 scores.push(boost);
@@ -334,13 +341,14 @@ impl Replay {
 
     /// The best available score, and the score of the chosen node.
     fn place(&mut self, node: nomadd_model::NodeId) -> (f64, Option<f64>) {
-        let best = self.rows.iter().filter_map(|row| self.score(row)).fold(f64::NEG_INFINITY, f64::max);
+        let best =
+            self.nodes.iter().filter_map(|search_node| self.score(search_node)).fold(f64::NEG_INFINITY, f64::max);
         let index = self.by_id[&node];
-        let chosen = self.score(&self.rows[index]);
-        let row = &mut self.rows[index];
-        row.used = row.used.plus(self.ask);
-        row.group_allocations += 1;
-        if let Some((_, used)) = self.spread.get_mut(row.datacenter) {
+        let chosen = self.score(&self.nodes[index]);
+        let search_node = &mut self.nodes[index];
+        search_node.used = search_node.used.plus(self.ask);
+        search_node.group_allocations += 1;
+        if let Some((_, used)) = self.spread.get_mut(search_node.datacenter) {
             *used += 1.0;
         }
         (best, chosen)

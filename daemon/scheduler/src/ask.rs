@@ -14,7 +14,7 @@ use nomadd_model::{
     TaskGroup,
 };
 
-use nomadd_state::{ResourceFootprint, State};
+use nomadd_state::{ComparableResources, State};
 
 use crate::constraint::Predicate;
 use crate::rank::binpack::ResourceAmount;
@@ -32,7 +32,7 @@ pub struct Rule {
     /// `left operator right`, as placement metrics show it.
     pub text: String,
     /// Whether the result can differ between nodes of one computed class.
-    pub is_unique: bool,
+    pub varies_within_class: bool,
 }
 
 impl Rule {
@@ -42,7 +42,7 @@ impl Rule {
         Self {
             predicate: Predicate::parse(operator, right_target.literal()).for_attribute(left),
             text: format!("{left} {operator} {right}"),
-            is_unique: left_target.is_unique() || right_target.is_unique(),
+            varies_within_class: left_target.varies_within_class() || right_target.varies_within_class(),
             left: left_target,
             right: right_target,
         }
@@ -61,7 +61,7 @@ impl Rule {
 
 /// The allocations that a `distinct_*` constraint counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum ConstraintScope {
     /// All allocations of the job.
     Job,
     /// The allocations of the group.
@@ -78,7 +78,7 @@ pub struct DistinctProperty {
     /// How many allocations may share a value.
     pub max_per_value: u64,
     /// The allocations that count towards the limit.
-    pub scope: Scope,
+    pub scope: ConstraintScope,
 }
 
 /// A spread block with its target counts.
@@ -100,7 +100,7 @@ pub struct Ask<'a> {
     /// The group.
     pub group: &'a TaskGroup,
     /// CPU of the tasks without reserved cores, memory including the secrets directory, and the shared disk.
-    pub amount: ResourceAmount,
+    pub resource_amount: ResourceAmount,
     /// The number of cores to reserve exclusively.
     pub cores: usize,
     /// Drivers by name, sorted.
@@ -110,7 +110,7 @@ pub struct Ask<'a> {
     /// The constraints of the group and its tasks.
     pub group_rules: Vec<Rule>,
     /// The scope of `distinct_hosts`, if it is set. Job scope takes precedence because it is stricter.
-    pub distinct_hosts: Option<Scope>,
+    pub distinct_hosts: Option<ConstraintScope>,
     /// The `distinct_property` constraints.
     pub distinct_properties: Vec<DistinctProperty>,
     /// Affinities with their weights.
@@ -146,7 +146,7 @@ impl<'a> Ask<'a> {
         let mut ask = Self {
             job,
             group,
-            amount: ResourceAmount::default(),
+            resource_amount: ResourceAmount::default(),
             cores: 0,
             drivers: Vec::new(),
             job_rules: Vec::new(),
@@ -170,8 +170,8 @@ impl<'a> Ask<'a> {
         for (scope, constraint) in job
             .constraints
             .iter()
-            .map(|constraint| (Scope::Job, constraint))
-            .chain(group_constraints.map(|constraint| (Scope::Group, constraint)))
+            .map(|constraint| (ConstraintScope::Job, constraint))
+            .chain(group_constraints.map(|constraint| (ConstraintScope::Group, constraint)))
         {
             ask.add_constraint(scope, constraint);
         }
@@ -195,7 +195,8 @@ impl<'a> Ask<'a> {
             task_lifecycles: group.tasks.iter().map(|task| (task.name.clone(), task.lifecycle.clone())).collect(),
             tasks: group.tasks.iter().map(|task| (task.name.clone(), ask.task_resources(task))).collect(),
         });
-        ask.amount = ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&ask.resources_template));
+        ask.resource_amount =
+            ResourceAmount::from_footprint(&ComparableResources::from_resources(&ask.resources_template));
         ask
     }
 
@@ -221,7 +222,7 @@ impl<'a> Ask<'a> {
         }
     }
 
-    fn add_constraint(&mut self, scope: Scope, constraint: &Constraint) {
+    fn add_constraint(&mut self, scope: ConstraintScope, constraint: &Constraint) {
         let Constraint { l_target, r_target, operand } = constraint;
         self.escapes_node_class |= crate::target::escapes_class(l_target) || crate::target::escapes_class(r_target);
         match operand.as_str() {
@@ -241,8 +242,8 @@ impl<'a> Ask<'a> {
             _ => {
                 let rule = Rule::new(l_target, operand, r_target);
                 match scope {
-                    Scope::Job => self.job_rules.push(rule),
-                    Scope::Group => self.group_rules.push(rule),
+                    ConstraintScope::Job => self.job_rules.push(rule),
+                    ConstraintScope::Group => self.group_rules.push(rule),
                 }
             }
         }

@@ -12,23 +12,23 @@ pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
 }
 
 /// Decides which groups of one job may be placed. `DependencyGates` holds the state of each `depends_on` block.
-pub(crate) struct DependencyGate {
-    gates: DependencyGates,
+pub(crate) struct DependencyCheck {
+    dependency_states: DependencyGates,
     /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed itself.
     is_parent: bool,
 }
 
-impl DependencyGate {
+impl DependencyCheck {
     pub(crate) fn new(state: &State, job: Option<&Job>) -> Self {
         let job = job.filter(|job| !job.stop);
         Self {
-            gates: job.map(|job| state.dependency_gates(job)).unwrap_or_default(),
+            dependency_states: job.map(|job| state.dependency_gates(job)).unwrap_or_default(),
             is_parent: job.is_some_and(nomadd_state::is_parent),
         }
     }
 
     pub(crate) fn allows_placement(&self, group: &str) -> bool {
-        !self.is_parent && self.gates.state_for_group(group) == DependencyState::Met
+        !self.is_parent && self.dependency_states.state_for_group(group) == DependencyState::Met
     }
 
     /// Records that unmet dependencies have blocked some placements of a group.
@@ -36,7 +36,7 @@ impl DependencyGate {
         if self.is_parent || placements == 0 {
             return;
         }
-        if self.gates.state_for_group(group) == DependencyState::Failed {
+        if self.dependency_states.state_for_group(group) == DependencyState::Failed {
             report.failed_groups.push(group.clone());
         } else {
             report.waiting_groups.push(group.clone());

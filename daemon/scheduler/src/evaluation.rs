@@ -44,9 +44,9 @@ pub(crate) struct EvaluationReport<'a> {
     pub(crate) waiting_groups: Vec<SharedStr>,
     /// Groups that will never run because a dependency failed.
     pub(crate) failed_groups: Vec<SharedStr>,
-    victims: Vec<(SharedStr, AllocationId)>,
-    eligibility: BTreeMap<String, bool>,
-    escaped: bool,
+    preempted: Vec<(SharedStr, AllocationId)>,
+    class_eligibility: BTreeMap<String, bool>,
+    escaped_computed_class: bool,
 }
 
 impl<'a> EvaluationReport<'a> {
@@ -62,9 +62,9 @@ impl<'a> EvaluationReport<'a> {
             should_block: false,
             waiting_groups: Vec::new(),
             failed_groups: Vec::new(),
-            victims: Vec::new(),
-            eligibility: BTreeMap::new(),
-            escaped: false,
+            preempted: Vec::new(),
+            class_eligibility: BTreeMap::new(),
+            escaped_computed_class: false,
         }
     }
 
@@ -73,15 +73,15 @@ impl<'a> EvaluationReport<'a> {
     }
 
     /// Records the allocations that are preempted for a new one.
-    pub(crate) fn record_preemptions(&mut self, group: &SharedStr, by: AllocationId, victims: &[AllocationId]) {
-        for victim in victims {
+    pub(crate) fn record_preemptions(&mut self, group: &SharedStr, by: AllocationId, preempted: &[AllocationId]) {
+        for victim in preempted {
             self.plan.preemptions.push(AllocationPreemption { id: *victim, by });
-            self.victims.push((group.clone(), *victim));
+            self.preempted.push((group.clone(), *victim));
         }
     }
 
     fn annotate(&mut self, state: &State) {
-        for (group, id) in std::mem::take(&mut self.victims) {
+        for (group, id) in std::mem::take(&mut self.preempted) {
             if let Some(desired) = self.annotations.desired_tg_updates.get_mut(&*group) {
                 desired.preemptions += 1;
             }
@@ -95,13 +95,13 @@ impl<'a> EvaluationReport<'a> {
         group: &SharedStr,
         metric: AllocationMetric,
         eligibility: BTreeMap<String, bool>,
-        escaped: bool,
+        escaped_computed_class: bool,
     ) {
         self.failed_placements.insert(group.clone(), Arc::new(metric));
-        self.escaped |= escaped;
+        self.escaped_computed_class |= escaped_computed_class;
         for (class, eligible) in eligibility {
             // A class that is eligible for any failed group should unblock the evaluation.
-            *self.eligibility.entry(class).or_insert(false) |= eligible;
+            *self.class_eligibility.entry(class).or_insert(false) |= eligible;
         }
     }
 
@@ -172,7 +172,8 @@ impl<'a> EvaluationReport<'a> {
             true => self.annotations.clone(),
             false => PlanAnnotations { preempted_allocs: Vec::new(), ..self.annotations.clone() },
         });
-        let eligibility = if self.escaped { BTreeMap::new() } else { std::mem::take(&mut self.eligibility) };
+        let eligibility =
+            if self.escaped_computed_class { BTreeMap::new() } else { std::mem::take(&mut self.class_eligibility) };
         if self.should_block && !evaluation.failed_tg_allocs.is_empty() {
             if self.evaluation.status == EvaluationStatus::Blocked {
                 // The evaluation was unblocked and still cannot place anything, so it is blocked again.
@@ -181,11 +182,11 @@ impl<'a> EvaluationReport<'a> {
                 // As in Nomad, it carries no queued counts, which would be counted again when it is cancelled.
                 evaluation.queued_allocations.clear();
                 evaluation.class_eligibility = eligibility;
-                evaluation.escaped_computed_class = self.escaped;
+                evaluation.escaped_computed_class = self.escaped_computed_class;
             } else {
                 let blocked = Evaluation {
                     class_eligibility: eligibility,
-                    escaped_computed_class: self.escaped,
+                    escaped_computed_class: self.escaped_computed_class,
                     failed_tg_allocs: evaluation.failed_tg_allocs.clone(),
                     status: EvaluationStatus::Blocked,
                     status_description: text::PLACE_REMAINING.into(),

@@ -24,7 +24,7 @@ pub type FilterReason = String;
 const ALL_POOL: &str = "all";
 
 /// Whether a node is in the job's node pool and datacenters.
-pub fn is_in_scope(job: &Job, node: &Node) -> bool {
+pub fn is_in_pool_and_datacenters(job: &Job, node: &Node) -> bool {
     (*job.node_pool == *ALL_POOL
         || node.node_pool == job.node_pool
         || job.node_pool.is_empty() && &*node.node_pool == "default")
@@ -36,7 +36,7 @@ pub fn check_class(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     check_job(ask, node)?;
     check_features(ask, node)?;
     check_drivers(ask, node)?;
-    check_rules(ask.group_rules.iter().filter(|rule| !rule.is_unique), node)?;
+    check_rules(ask.group_rules.iter().filter(|rule| !rule.varies_within_class), node)?;
     check_network(ask, node)?;
     check_volumes(ask, node)
 }
@@ -45,22 +45,22 @@ pub fn check_class(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
 /// volume or network does not change that class, so a job that lacks one must be evaluated again.
 pub fn check_stable_class_rules(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     check_job(ask, node)?;
-    check_rules(ask.group_rules.iter().filter(|rule| !rule.is_unique), node)
+    check_rules(ask.group_rules.iter().filter(|rule| !rule.varies_within_class), node)
 }
 
 /// Runs the job-level class checks.
 pub fn check_job(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
-    check_rules(ask.job_rules.iter().filter(|rule| !rule.is_unique), node)
+    check_rules(ask.job_rules.iter().filter(|rule| !rule.varies_within_class), node)
 }
 
 /// Whether the result can differ between nodes of one class.
 pub fn needs_node_check(ask: &Ask<'_>) -> bool {
-    !ask.devices.is_empty() || ask.rules().any(|rule| rule.is_unique)
+    !ask.devices.is_empty() || ask.rules().any(|rule| rule.varies_within_class)
 }
 
 /// Runs the checks that are specific to a node.
 pub fn check_node(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
-    check_rules(ask.rules().filter(|rule| rule.is_unique), node)?;
+    check_rules(ask.rules().filter(|rule| rule.varies_within_class), node)?;
     if !ask.devices.is_empty() && !device::has_devices(node, ask.devices.iter().map(|(_, request)| *request)) {
         return Err("missing devices".to_owned());
     }
@@ -111,7 +111,7 @@ pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReas
     let is_default = |name: &str| matches!(name, "" | "default");
     for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
         // A unique attribute differs within a class, so it is checked when the port is assigned.
-        if is_default(&port.host_network) || Target::parse(&port.host_network).is_unique() {
+        if is_default(&port.host_network) || Target::parse(&port.host_network).varies_within_class() {
             continue;
         }
         let network_name = host_network(port, node).unwrap_or_else(|| port.host_network.clone());
@@ -142,7 +142,7 @@ pub(crate) fn missing_volumes<'a>(ask: &Ask<'a>, node: &Node) -> impl Iterator<I
         let prefix = request.source.split(ALLOC_INDEX_PLACEHOLDER).next().unwrap_or_default();
         node.host_volumes.iter().any(|(name, volume)| {
             let name_matches = match name.strip_prefix(prefix) {
-                Some(_) if request.is_indexed() => true,
+                Some(_) if request.source_has_alloc_index() => true,
                 Some(rest) if request.per_alloc => rest.starts_with('[') && rest.ends_with(']'),
                 rest => rest == Some(""),
             };
@@ -184,13 +184,14 @@ impl ReadyNodes {
         for (count, (class, ready)) in
             ready_nodes.by_class.iter_mut().zip(fleet.classes().iter().zip(fleet.ready_by_class()))
         {
-            if is_in_scope(job, &class.sample) {
+            if is_in_pool_and_datacenters(job, &class.sample_node) {
                 *count = *ready;
             }
         }
         for (count, class) in ready_nodes.by_class.iter().zip(fleet.classes()) {
             if *count > 0 {
-                *ready_nodes.by_datacenter.entry(class.sample.datacenter.to_string()).or_default() += i64::from(*count);
+                *ready_nodes.by_datacenter.entry(class.sample_node.datacenter.to_string()).or_default() +=
+                    i64::from(*count);
                 ready_nodes.total += i64::from(*count);
             }
         }

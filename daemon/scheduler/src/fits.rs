@@ -4,24 +4,25 @@
 //! cached table of nodes, with one row per node.
 
 use nomadd_model::{Allocation, Node};
-use nomadd_state::ResourceFootprint;
+use nomadd_state::ComparableResources;
 
-use crate::ask::{Ask, Scope};
+use crate::ask::{Ask, ConstraintScope};
 use crate::feasible;
-use crate::offer::amount_on;
+use crate::offer::amount_on_node;
 use crate::placer::{Placer, is_live};
 use crate::rank::binpack::ResourceAmount;
 
 /// Rechecks constraints, drivers, volumes and resources, excluding the allocation's own usage. It keeps its ports,
 /// devices and reserved cores.
 pub fn fits_in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> bool {
-    let Some(row) = placer.fleet.find(allocation.node_id) else { return false };
-    let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else { return false };
+    let Some(row_index) = placer.fleet.find(allocation.node_id) else { return false };
+    let Some((node_row, node)) = placer.fleet.row(row_index).zip(placer.fleet.node(row_index)) else { return false };
     if feasible::check_all(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
         return false;
     }
-    let own_usage = ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&allocation.allocated_resources));
-    node_row.used.minus(own_usage).exceeded_dimension(amount_on(ask, node), node_row.capacity).is_none()
+    let own_usage =
+        ResourceAmount::from_footprint(&ComparableResources::from_resources(&allocation.allocated_resources));
+    node_row.used.minus(own_usage).exceeded_dimension(amount_on_node(ask, node), node_row.capacity).is_none()
 }
 
 /// Whether the allocation still satisfies `distinct_hosts` and `distinct_property`.
@@ -32,7 +33,7 @@ fn satisfies_distinct(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocatio
     if let Some(scope) = ask.distinct_hosts {
         let conflicts = |other: &Allocation| {
             (&other.namespace, &other.job_id) == (&allocation.namespace, &allocation.job_id)
-                && (scope == Scope::Job || other.task_group == allocation.task_group)
+                && (scope == ConstraintScope::Job || other.task_group == allocation.task_group)
         };
         if state.allocations_by_node(allocation.node_id).any(|other| conflicts(other) && is_other_live(other)) {
             return false;

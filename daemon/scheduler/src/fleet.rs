@@ -77,7 +77,7 @@ pub struct Class {
     /// The computed class, as blocked evaluations name it.
     pub computed: SharedStr,
     /// One of its nodes.
-    pub sample: Arc<Node>,
+    pub sample_node: Arc<Node>,
     /// The index of its `Node::node_class`, by which metrics are grouped.
     pub node_class: u32,
 }
@@ -273,7 +273,7 @@ impl Fleet {
                 self.node_classes.push(node.node_class.clone());
                 self.node_classes.len() - 1
             });
-        self.classes.push(Class { computed, sample: node.clone(), node_class: node_class_index as u32 });
+        self.classes.push(Class { computed, sample_node: node.clone(), node_class: node_class_index as u32 });
         self.ready_by_class.push(0);
         id
     }

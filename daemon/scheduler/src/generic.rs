@@ -15,7 +15,7 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ask::Ask;
-use crate::dependencies::DependencyGate;
+use crate::dependencies::DependencyCheck;
 use crate::evaluation::EvaluationReport;
 use crate::feasible::ReadyNodes;
 use crate::fits;
@@ -24,7 +24,7 @@ use crate::ids::Random;
 use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::classify::mark_terminal;
 use crate::reconcile::deployment::{self, text};
-use crate::reconcile::names::index_of;
+use crate::reconcile::names::allocation_index;
 use crate::reconcile::{self, GroupResult, PendingPlacement, ReconcileContext, Update, reconnect, reschedule};
 use crate::{Context, Outcome};
 
@@ -47,7 +47,7 @@ pub(crate) fn process(
     let deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id);
     let mut deployments = deployments.rev().filter(|_| is_service);
     let latest_deployment = deployments.next().map(|latest| &**latest);
-    let (current, cancelled) = deployment::current(job.as_deref(), latest_deployment);
+    let (current_deployment, cancelled) = deployment::current(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
 
     let node = |id: NodeId| state.node(id).cloned();
@@ -58,7 +58,7 @@ pub(crate) fn process(
         batch: job.as_ref().is_some_and(|job| job.kind.is_batch()),
         now: context.now,
         evaluation: evaluation.id,
-        deployment: current,
+        deployment: current_deployment,
         latest_deployment,
         node: &node,
         job_of: &job_of,
@@ -70,7 +70,7 @@ pub(crate) fn process(
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
     let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty_job), random);
-    let dependency_gate = DependencyGate::new(state, job.as_deref());
+    let dependency_check = DependencyCheck::new(state, job.as_deref());
     let job_groups = job.iter().flat_map(|job| &job.task_groups).map(|group| (&group.name, group));
     let job_groups: HashMap<_, _> = job_groups.collect();
     let mut results: Vec<(SharedStr, GroupResult)> = Vec::new();
@@ -87,17 +87,18 @@ pub(crate) fn process(
             &mut |allocation| classifier.decide(&mut placer, allocation),
             &mut new_id,
         );
-        if !dependency_gate.allows_placement(&name) {
-            dependency_gate.record_blocked(report, &name, result.drop_placements());
+        if !dependency_check.allows_placement(&name) {
+            dependency_check.record_blocked(report, &name, result.drop_placements());
         }
         results.push((name, result));
     }
 
-    let mut deployment = prepare_deployment(job.as_deref(), report, current, &mut results, context, &mut ids);
-    let finished = finish_deployment(current, &results);
+    let mut deployment =
+        prepare_deployment(job.as_deref(), report, current_deployment, &mut results, context, &mut ids);
+    let finished = finish_deployment(current_deployment, &results);
     report.plan.deployment_updates.extend(finished);
     for (name, result) in &mut results {
-        report.record_desired_updates(name, &result.desired);
+        report.record_desired_updates(name, &result.desired_updates);
         let active = deployment
             .as_ref()
             .filter(|candidate| candidate.status.is_active() && candidate.task_groups.contains_key(name));
@@ -112,16 +113,17 @@ pub(crate) fn process(
                 .filter(|candidate| candidate.task_groups.contains_key(&name))
                 .map(|candidate| candidate.id)
                 .unwrap_or_default();
-            let GroupResult { baseline, destructive, place: to_place, .. } = result;
-            if let Some((baseline, to_place)) = baseline.filter(|(_, to_place)| !to_place.is_empty())
-                && let Some(baseline_job) = state.job_version(&job.namespace, &job.id, baseline.version)
+            let GroupResult { baseline_placements, destructive, place: to_place, .. } = result;
+            if let Some((baseline_placements, to_place)) =
+                baseline_placements.filter(|(_, to_place)| !to_place.is_empty())
+                && let Some(baseline_job) = state.job_version(&job.namespace, &job.id, baseline_placements.version)
                 && let Some(group) = baseline_job.group(&name)
             {
                 // While canaries await promotion, the earlier version (the baseline) keeps the group at its count. It
                 // uses its own datacenters and node pool.
                 let saved_ready_nodes =
                     std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, baseline_job));
-                let (ask, deployment_id) = (&Ask::new(baseline_job, group, state), baseline.deployment);
+                let (ask, deployment_id) = (&Ask::new(baseline_job, group, state), baseline_placements.deployment);
                 GroupPlacement {
                     report,
                     placer: &mut placer,
@@ -157,7 +159,7 @@ pub(crate) fn process(
     }
     if let Some(updated) = deployment.take() {
         report.deployment_id = updated.id;
-        if current.is_none_or(|stored| *stored != updated) {
+        if current_deployment.is_none_or(|stored| *stored != updated) {
             report.plan.deployment = Some(updated);
         }
     }
@@ -227,7 +229,7 @@ impl<'a> UpdateClassifier<'a> {
             return Update::Ignore;
         }
         let Some(node) = self.state.node(allocation.node_id) else { return Update::Destructive };
-        if !crate::feasible::is_in_scope(job, node) {
+        if !crate::feasible::is_in_pool_and_datacenters(job, node) {
             return Update::Destructive;
         }
         let Some(group) = job.group(&self.group_name) else { return Update::Destructive };
@@ -343,7 +345,7 @@ impl GroupPlacement<'_, '_, '_> {
         if total == 0 {
             return;
         }
-        let detailed = total <= MAX_INDIVIDUAL_METRICS;
+        let has_individual_metrics = total <= MAX_INDIVIDUAL_METRICS;
         let name = &self.ask.group.name;
         let mut run = PlacementRun::new(self.placer, self.ask);
         // Allocations that can stay with their sticky disk go first. Otherwise one that has to move could take that
@@ -360,7 +362,7 @@ impl GroupPlacement<'_, '_, '_> {
             for pending in remaining {
                 // After one placement fails, identical ones fail too, unless each has its own volume.
                 let would_fail = are_identical && failure.is_some() && pending.stops_previous.is_none();
-                if !would_fail && self.place_one(&mut run, &mut batches, &pending, detailed) {
+                if !would_fail && self.place_one(&mut run, &mut batches, &pending, has_individual_metrics) {
                     freed |= pending.stops_previous.is_some() && !failed.is_empty();
                     continue;
                 }
@@ -396,13 +398,13 @@ impl GroupPlacement<'_, '_, '_> {
         run: &mut PlacementRun<'_, '_>,
         batches: &mut Batches<'_, '_>,
         pending: &PendingPlacement,
-        detailed: bool,
+        has_individual_metrics: bool,
     ) -> bool {
         let replaced = pending.previous.as_ref().zip(pending.stops_previous);
         if let Some((allocation, _)) = replaced {
             run.stop(self.placer, allocation);
         }
-        let request = self.build_request(pending, detailed);
+        let request = self.build_request(pending, has_individual_metrics);
         let choice = run
             .place(self.placer, &request)
             .or_else(|| self.place_after_stopping(run, &request))
@@ -448,13 +450,13 @@ impl GroupPlacement<'_, '_, '_> {
                 .filter(|allocation| allocation.desired_status.is_terminal() && state.holds_resources(allocation));
             for allocation in stopping {
                 by_index
-                    .entry((allocation.task_group.clone(), index_of(allocation)))
+                    .entry((allocation.task_group.clone(), allocation_index(allocation)))
                     .or_default()
                     .push(allocation.clone());
             }
             by_index
         });
-        let mut stopping = by_index.get(&(group.clone(), request.index)).cloned().unwrap_or_default();
+        let mut stopping = by_index.get(&(group.clone(), request.name_index)).cloned().unwrap_or_default();
         stopping.retain(|allocation| !self.placer.is_stopped(allocation.id));
         if stopping.is_empty() {
             return None;
@@ -477,9 +479,14 @@ impl GroupPlacement<'_, '_, '_> {
         self.placer.fleet.find(previous.node_id)
     }
 
-    fn build_request(&self, pending: &PendingPlacement, detailed: bool) -> PlacementRequest {
-        let preferred = self.sticky_row(pending);
-        let mut request = PlacementRequest { index: pending.index, detailed, preferred, ..PlacementRequest::default() };
+    fn build_request(&self, pending: &PendingPlacement, has_individual_metrics: bool) -> PlacementRequest {
+        let preferred_row = self.sticky_row(pending);
+        let mut request = PlacementRequest {
+            name_index: pending.index,
+            with_metrics: has_individual_metrics,
+            preferred_row,
+            ..PlacementRequest::default()
+        };
         let Some(previous) = &pending.previous else { return request };
         if previous.client_status == ClientStatus::Failed {
             request.penalized_rows.extend(self.placer.fleet.find(previous.node_id));

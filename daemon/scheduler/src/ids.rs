@@ -12,11 +12,11 @@ pub struct Random {
     /// The number of allocation IDs generated so far.
     allocation_count: u32,
     /// The two-byte prefix that the IDs of a large evaluation share, and the starting value of the next two bytes.
-    cluster_prefix: [u16; 2],
+    shared_prefix: [u16; 2],
 }
 
 /// The first allocations of an evaluation, up to this many, get fully random IDs.
-const UNCLUSTERED_IDS: u32 = 32;
+const FULLY_RANDOM_IDS: u32 = 32;
 
 impl Random {
     /// A generator for one run over one evaluation.
@@ -31,7 +31,7 @@ impl Random {
             mixed = mix(mixed ^ *word);
             *word = mixed;
         }
-        let mut random = Self { state, allocation_count: 0, cluster_prefix: [0; 2] };
+        let mut random = Self { state, allocation_count: 0, shared_prefix: [0; 2] };
         for _ in 0..4 {
             random.next_u64();
         }
@@ -74,11 +74,11 @@ impl Random {
         let mut id = self.id();
         let number = self.allocation_count;
         self.allocation_count = number.wrapping_add(1);
-        if let Some(number) = number.checked_sub(UNCLUSTERED_IDS) {
+        if let Some(number) = number.checked_sub(FULLY_RANDOM_IDS) {
             if number.is_multiple_of(1 << 16) {
-                self.cluster_prefix = [self.next_u64() as u16, self.next_u64() as u16];
+                self.shared_prefix = [self.next_u64() as u16, self.next_u64() as u16];
             }
-            let [first, second] = self.cluster_prefix;
+            let [first, second] = self.shared_prefix;
             // An odd step visits every value once, and does not look sequential.
             let second = second.wrapping_add((number as u16).wrapping_mul(0x9e37));
             id[..2].copy_from_slice(&first.to_be_bytes());
@@ -104,14 +104,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_one_evaluation_are_clustered_with_distinct_short_forms() {
+    fn ids_of_one_evaluation_share_a_prefix_but_have_distinct_short_forms() {
         let mut random = Random::new(1, EvaluationId([1; 16]));
-        let ids: Vec<AllocationId> = (0..UNCLUSTERED_IDS + 60_000).map(|_| random.allocation_id()).collect();
-        let (unclustered, clustered) = ids.split_at(UNCLUSTERED_IDS as usize);
+        let ids: Vec<AllocationId> = (0..FULLY_RANDOM_IDS + 60_000).map(|_| random.allocation_id()).collect();
+        let (fully_random, prefixed) = ids.split_at(FULLY_RANDOM_IDS as usize);
         let prefixes = |ids: &[AllocationId], bytes: usize| -> BTreeSet<Vec<u8>> {
             ids.iter().map(|id| id.0[..bytes].to_vec()).collect()
         };
-        assert_eq!((prefixes(unclustered, 2).len(), prefixes(clustered, 2).len()), (unclustered.len(), 1));
+        assert_eq!((prefixes(fully_random, 2).len(), prefixes(prefixed, 2).len()), (fully_random.len(), 1));
         assert_eq!(prefixes(&ids, 4).len(), ids.len());
         let mut other = Random::new(2, EvaluationId([1; 16]));
         assert!((0..100).all(|_| !ids.contains(&other.allocation_id())));

@@ -47,34 +47,36 @@ impl ResourceTable {
         node: &Node,
         random: &mut Random,
     ) -> Result<Arc<AllocatedResources>, String> {
-        let mut trial = self.clone();
+        let mut updated_table = self.clone();
         let mut resources = (*ask.resources_template).clone();
         if let Some(network) = ask.network {
             let network = resolve_host_networks(network, node);
-            let (network, ports) = trial.ports.assign(&network, random).map_err(|error| format!("network: {error}"))?;
+            let (network, ports) =
+                updated_table.ports.assign(&network, random).map_err(|error| format!("network: {error}"))?;
             resources.shared.networks.push(network);
             resources.shared.ports = ports;
         }
         for (task, network) in &ask.task_networks {
             let (mut network, ports) =
-                trial.ports.assign(network, random).map_err(|error| format!("network: {error}"))?;
+                updated_table.ports.assign(network, random).map_err(|error| format!("network: {error}"))?;
             if let Some(first) = ports.first() {
                 network.ip = first.host_ip.to_string();
-                network.device = trial.ports.device_of(&first.host_ip);
+                network.device = updated_table.ports.device_of(&first.host_ip);
             }
             if let Some(task_resources) = resources.tasks.get_mut(*task) {
                 task_resources.networks.push(network);
             }
         }
         for (task, request) in &ask.devices {
-            let (device, _) = trial.devices.assign(node, request).map_err(|error| format!("devices: {error}"))?;
+            let (device, _) =
+                updated_table.devices.assign(node, request).map_err(|error| format!("devices: {error}"))?;
             if let Some(task_resources) = resources.tasks.get_mut(*task) {
                 task_resources.devices.push(device);
             }
         }
         if ask.cores > 0 {
             let mut free =
-                usable_cores(node).into_iter().filter(|core| !trial.cores.contains(core)).collect::<Vec<_>>();
+                usable_cores(node).into_iter().filter(|core| !updated_table.cores.contains(core)).collect::<Vec<_>>();
             if free.len() < ask.cores {
                 return Err("cores".to_owned());
             }
@@ -88,9 +90,9 @@ impl ResourceTable {
                     task_resources.cpu.reserved_cores = cores;
                 }
             }
-            trial.cores.extend(resources.tasks.values().flat_map(|task| &task.cpu.reserved_cores));
+            updated_table.cores.extend(resources.tasks.values().flat_map(|task| &task.cpu.reserved_cores));
         }
-        *self = trial;
+        *self = updated_table;
         Ok(Arc::new(resources))
     }
 }
@@ -123,8 +125,8 @@ pub fn core_shares(node: &Node, cores: usize) -> i64 {
 }
 
 /// The resources that one allocation of the group uses on a node, including reserved cores.
-pub fn amount_on(ask: &Ask<'_>, node: &Node) -> ResourceAmount {
-    let mut amount = ask.amount;
+pub fn amount_on_node(ask: &Ask<'_>, node: &Node) -> ResourceAmount {
+    let mut amount = ask.resource_amount;
     if ask.cores > 0 {
         amount.cpu += core_shares(node, ask.cores);
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use nomadd_model::{AllocatedResources, Allocation, AllocationId, AllocationMetric, Job, SharedStr};
-use nomadd_state::{ResourceFootprint, State};
+use nomadd_state::{ComparableResources, State};
 
 use crate::ask::Ask;
 use crate::feasible::volumes::PlannedVolumes;
@@ -44,7 +44,7 @@ pub struct Placer<'a> {
     planned_resources: HashMap<u32, Vec<Arc<AllocatedResources>>>,
     /// The stops of this plan, and the volumes of its placements.
     planned_volumes: PlannedVolumes,
-    preempted: HashMap<(SharedStr, SharedStr, SharedStr), i64>,
+    preempted_by_group: HashMap<(SharedStr, SharedStr, SharedStr), i64>,
 }
 
 /// The selected node and the resources assigned on it.
@@ -53,7 +53,7 @@ pub struct NodeChoice {
     /// The node's row.
     pub row: u32,
     /// The index in the allocation's name.
-    pub index: u64,
+    pub name_index: u64,
     /// Ports, cores and devices, if the group requests any.
     pub resources: Option<Arc<AllocatedResources>>,
     /// The mean of its scores.
@@ -70,11 +70,11 @@ pub struct PlacementRequest {
     /// Rows on which earlier attempts failed.
     pub penalized_rows: Vec<u32>,
     /// The row to try first (a sticky disk).
-    pub preferred: Option<u32>,
+    pub preferred_row: Option<u32>,
     /// The index in the allocation's name.
-    pub index: u64,
+    pub name_index: u64,
     /// Whether to produce placement metrics.
-    pub detailed: bool,
+    pub with_metrics: bool,
 }
 
 impl<'a> Placer<'a> {
@@ -84,8 +84,7 @@ impl<'a> Placer<'a> {
             fleet.refresh(state);
         }
         let configuration = state.scheduler_configuration();
-        let pool_algorithm =
-            feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool| &**pool));
+        let pool_algorithm = feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool| &**pool));
         let algorithm_name = pool_algorithm
             .map_or_else(|| configuration.scheduler_algorithm.clone(), |algorithm_name| algorithm_name.to_string());
         let mut live_rows: BTreeMap<SharedStr, BTreeMap<AllocationId, u32>> = BTreeMap::new();
@@ -106,7 +105,7 @@ impl<'a> Placer<'a> {
             resource_tables: HashMap::new(),
             planned_resources: HashMap::new(),
             planned_volumes: PlannedVolumes::default(),
-            preempted: HashMap::new(),
+            preempted_by_group: HashMap::new(),
         }
     }
 
@@ -153,7 +152,7 @@ impl<'a> Placer<'a> {
             return;
         }
         let amount =
-            ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&allocation.allocated_resources));
+            ResourceAmount::from_footprint(&ComparableResources::from_resources(&allocation.allocated_resources));
         let (amount, count) = if add { (amount, 1) } else { (ResourceAmount::default().minus(amount), -1) };
         self.fleet.add_usage(row, amount, count);
         self.resource_tables.remove(&row);
@@ -161,12 +160,12 @@ impl<'a> Placer<'a> {
 
     /// The number of allocations of this allocation's group that the plan already preempts.
     pub fn preempted_count(&self, allocation: &Allocation) -> i64 {
-        self.preempted.get(&group_key(allocation)).copied().unwrap_or(0)
+        self.preempted_by_group.get(&group_key(allocation)).copied().unwrap_or(0)
     }
 
     /// Counts a preempted allocation.
     pub fn record_preempted(&mut self, allocation: &Allocation) {
-        *self.preempted.entry(group_key(allocation)).or_default() += 1;
+        *self.preempted_by_group.entry(group_key(allocation)).or_default() += 1;
     }
 
     /// Whether the plan stops an allocation.

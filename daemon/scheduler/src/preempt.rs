@@ -7,9 +7,9 @@ use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 
 use nomadd_model::{Allocation, JobType, SchedulerConfiguration};
-use nomadd_state::{ResourceFootprint, State};
+use nomadd_state::{ComparableResources, State};
 
-use crate::offer::amount_on;
+use crate::offer::amount_on_node;
 use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
 use crate::rank::binpack::{self, ResourceAmount};
 
@@ -92,7 +92,7 @@ fn victims_on(run: &PlacementRun<'_, '_>, placer: &Placer<'_>, row: u32) -> Opti
     if node_row.allocations == 0 {
         return None;
     }
-    let amount = amount_on(run.ask, node);
+    let amount = amount_on_node(run.ask, node);
     let candidates = candidates(placer, run, row);
     let free = node_row.capacity.minus(node_row.used);
     let preempted_count = |victim: &Victim| placer.preempted_count(&victim.allocation);
@@ -121,13 +121,13 @@ fn evict_and_place(
     run.rescore(placer, row);
     let mut choice = run.place_on(placer, row, request);
     if choice.is_none() && run.ask.needs_assignment() {
-        for victim in candidates(placer, run, row).into_iter().filter(holds_exclusive) {
+        for victim in candidates(placer, run, row).into_iter().filter(holds_exclusive_resources) {
             run.stop(placer, &victim.allocation);
             victims.push(victim);
             run.rescore(placer, row);
             choice = run.place_on(placer, row, request);
             if let Some(initial_choice) = choice.take() {
-                choice = spare_unneeded(run, placer, request, initial_choice, &mut victims);
+                choice = spare_unneeded_victims(run, placer, request, initial_choice, &mut victims);
                 break;
             }
         }
@@ -153,7 +153,7 @@ fn evict_and_place(
 
 /// Spares the victims whose port, core or device is not needed; the last victim is always needed. Returns the resulting
 /// choice.
-fn spare_unneeded(
+fn spare_unneeded_victims(
     run: &mut PlacementRun<'_, '_>,
     placer: &mut Placer<'_>,
     request: &PlacementRequest,
@@ -183,8 +183,8 @@ fn spare_unneeded(
 }
 
 /// Whether the victim holds a port, core or device.
-fn holds_exclusive(victim: &Victim) -> bool {
-    let footprint = ResourceFootprint::from_resources(&victim.allocation.allocated_resources);
+fn holds_exclusive_resources(victim: &Victim) -> bool {
+    let footprint = ComparableResources::from_resources(&victim.allocation.allocated_resources);
     !(footprint.ports.is_empty() && footprint.cores.is_empty() && footprint.devices.is_empty())
 }
 
@@ -213,7 +213,7 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
     Some(Victim {
         allocation: allocation.clone(),
         priority: job.priority,
-        amount: ResourceAmount::from_footprint(&ResourceFootprint::from_resources(&allocation.allocated_resources)),
+        amount: ResourceAmount::from_footprint(&ComparableResources::from_resources(&allocation.allocated_resources)),
         max_parallel_evictions: group
             .and_then(|group| group.migrate.as_ref())
             .map_or(0, |migrate| migrate.max_parallel),

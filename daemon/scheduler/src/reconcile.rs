@@ -68,7 +68,7 @@ impl ReconcileContext<'_> {
         self.job.is_none_or(|job| job.stop)
     }
     /// Whether a group was already deployed in this version. It is never deployed twice.
-    pub fn was_deployed(&self, group: &str) -> bool {
+    pub fn version_had_deployment(&self, group: &str) -> bool {
         let is_of_current_version =
             |deployment: &&Deployment| self.job.is_some_and(|job| deployment.belongs_to_job_version(job));
         self.latest_deployment
@@ -173,7 +173,7 @@ pub struct GroupResult {
     /// Other allocations to place, in order.
     pub place: Vec<PendingPlacement>,
     /// Allocations to place with an earlier version, because the group's canaries have not been promoted.
-    pub baseline: Option<(canary::Baseline, Vec<PendingPlacement>)>,
+    pub baseline_placements: Option<(canary::Baseline, Vec<PendingPlacement>)>,
     /// Allocations to update in place.
     pub in_place: Vec<Arc<Allocation>>,
     /// Stops and status changes.
@@ -181,7 +181,7 @@ pub struct GroupResult {
     /// Follow-up evaluations.
     pub follow_ups: Vec<FollowUp>,
     /// The counts that `job plan` shows.
-    pub desired: DesiredUpdates,
+    pub desired_updates: DesiredUpdates,
     /// The group's deployment state, if a deployment must be created or extended.
     pub deployment: Option<DeploymentState>,
     /// Whether the group's part of the deployment is complete.
@@ -191,7 +191,7 @@ pub struct GroupResult {
 impl GroupResult {
     /// Drops every placement, and with it every stop that depends on one. Returns how many there were.
     pub fn drop_placements(&mut self) -> usize {
-        let baseline = self.baseline.take().map_or(0, |(_, place)| place.len());
+        let baseline = self.baseline_placements.take().map_or(0, |(_, place)| place.len());
         baseline + std::mem::take(&mut self.destructive).len() + std::mem::take(&mut self.place).len()
     }
 

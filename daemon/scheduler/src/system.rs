@@ -15,7 +15,7 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ask::{Ask, Rule};
-use crate::dependencies::DependencyGate;
+use crate::dependencies::DependencyCheck;
 use crate::evaluation::EvaluationReport;
 use crate::feasible;
 use crate::fleet::Fleet;
@@ -24,8 +24,8 @@ use crate::ids::Random;
 use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::canary::is_canary;
 use crate::reconcile::classify::{self, is_expired, is_healthy, is_terminal, mark_terminal, needs_reconnect};
-use crate::reconcile::deployment::{self, strategy};
-use crate::reconcile::names::index_of;
+use crate::reconcile::deployment::{self, update_strategy};
+use crate::reconcile::names::allocation_index;
 use crate::reconcile::{FollowUp, FollowUpKind, ReconcileContext, Update, reason, reconnect};
 use crate::target::Target;
 use crate::{Context, Outcome};
@@ -61,10 +61,10 @@ pub(crate) fn process(
         job_of: &job_of,
         followup_of: &followup_of,
     };
-    let blocked_index = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
+    let blocked_at_index = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
     let mut rollout = current.cloned();
     let mut complete = true;
-    let dependency_gate = &DependencyGate::new(state, job.as_deref());
+    let dependency_check = &DependencyCheck::new(state, job.as_deref());
     for (name, mut allocations) in
         allocations_by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref())
     {
@@ -72,14 +72,14 @@ pub(crate) fn process(
         reconnect::keep_unknown_until_node_ready(&cx, &mut allocations);
         let group =
             job.as_deref().filter(|job| !job.stop).and_then(|job| job.group(&name)).filter(|group| group.count > 0);
-        let mut partitioned = NodePartition { blocked_index, ..NodePartition::default() };
+        let mut partitioned = AllocationsByAction { blocked_at_index, ..AllocationsByAction::default() };
         let mut updates = UpdateClassifier::new(state, job.as_deref(), &name);
         for allocation in allocations {
             partitioned.classify_allocation(&cx, &mut placer, &mut updates, group, allocation);
         }
         partitioned.add_to_plan(report, &mut placer, &mut ids);
         let (Some(job), Some(group)) = (job.as_deref(), group) else {
-            report.record_desired_updates(&name, &partitioned.desired);
+            report.record_desired_updates(&name, &partitioned.desired_updates);
             continue;
         };
         let ask = Ask::new(job, group, state);
@@ -91,7 +91,7 @@ pub(crate) fn process(
             ids: &mut ids,
             deployment_id: None,
             stopping,
-            dependency_gate,
+            dependency_check,
         };
         complete &= system_group.run(&cx, partitioned, &mut rollout, context);
     }
@@ -129,9 +129,9 @@ fn is_deployment_complete(rollout: &Deployment) -> bool {
 
 /// The allocations of one group, partitioned by the action that they need.
 #[derive(Default)]
-struct NodePartition {
+struct AllocationsByAction {
     /// The index at which the evaluation was blocked on capacity, if it was.
-    blocked_index: Option<u64>,
+    blocked_at_index: Option<u64>,
     /// The allocations that stay, by node.
     retained: BTreeMap<NodeId, Arc<Allocation>>,
     /// The terminal allocation on each node that a new one succeeds.
@@ -144,10 +144,10 @@ struct NodePartition {
     unknown: Vec<(Arc<Allocation>, Time)>,
     reconnected: Vec<Arc<Allocation>>,
     has_current_version: bool,
-    desired: DesiredUpdates,
+    desired_updates: DesiredUpdates,
 }
 
-impl NodePartition {
+impl AllocationsByAction {
     fn classify_allocation(
         &mut self,
         cx: &ReconcileContext<'_>,
@@ -171,7 +171,7 @@ impl NodePartition {
             return;
         }
         // A purged service job of the same name may have left several on one node. At most one has index 0.
-        if group.is_none() || index_of(&allocation) != 0 {
+        if group.is_none() || allocation_index(&allocation) != 0 {
             self.stops.push((allocation, reason::NOT_NEEDED, None));
             return;
         }
@@ -187,21 +187,21 @@ impl NodePartition {
         }
         // An ineligible node keeps its allocations. A node that has left the job's pool or datacenters does not.
         let ready = node.as_ref().filter(|node| crate::fleet::is_ready(node));
-        if cx.job.zip(ready).is_some_and(|(job, node)| !feasible::is_in_scope(job, node)) {
+        if cx.job.zip(ready).is_some_and(|(job, node)| !feasible::is_in_pool_and_datacenters(job, node)) {
             self.stops.push((allocation, reason::NOT_NEEDED, None));
             return;
         }
         if needs_reconnect(&allocation) && allocation.client_status == ClientStatus::Running {
-            self.desired.reconnect += 1;
+            self.desired_updates.reconnect += 1;
             self.reconnected.push(allocation.clone());
         }
         match if ready.is_some() { updates.decide(placer, &allocation) } else { Update::Ignore } {
             Update::Ignore => {
-                self.desired.ignore += 1;
+                self.desired_updates.ignore += 1;
                 self.retained.insert(allocation.node_id, allocation);
             }
             Update::InPlace => {
-                self.desired.in_place_update += 1;
+                self.desired_updates.in_place_update += 1;
                 self.retained.insert(allocation.node_id, allocation.clone());
                 self.in_place.push(allocation);
             }
@@ -219,9 +219,9 @@ impl NodePartition {
         // that evaluation would restart it here in a loop.
         let failed_while_blocked = failed
             && allocation.next_allocation.is_none()
-            && self.blocked_index.is_some_and(|index| allocation.create_index > index);
+            && self.blocked_at_index.is_some_and(|index| allocation.create_index > index);
         if (cx.batch && ran || failed_while_blocked) && cx.is_current(&allocation) {
-            self.desired.ignore += 1;
+            self.desired_updates.ignore += 1;
             self.retained.insert(allocation.node_id, allocation);
         } else if !stopped && allocation.next_allocation.is_none()
             || cx.job.is_some_and(|job| classify::awaits_successor(job, &allocation))
@@ -250,12 +250,12 @@ impl NodePartition {
             // This includes an allocation that a host shutdown stopped until the reboot, which must become lost if the
             // host never returns.
             ClientStatus::Running | ClientStatus::Pending => {
-                self.desired.disconnect += 1;
+                self.desired_updates.disconnect += 1;
                 self.retained.insert(allocation.node_id, allocation.clone());
                 self.unknown.push((allocation, cx.now.plus(lost_after)));
             }
             _ => {
-                self.desired.ignore += 1;
+                self.desired_updates.ignore += 1;
                 self.retained.insert(allocation.node_id, allocation);
             }
         }
@@ -263,7 +263,7 @@ impl NodePartition {
 
     /// Adds the changes that need no placement to the plan.
     fn add_to_plan(&mut self, report: &mut EvaluationReport<'_>, placer: &mut Placer<'_>, ids: &mut Random) {
-        self.desired.stop += self.stops.len() as u64;
+        self.desired_updates.stop += self.stops.len() as u64;
         for (allocation, description, client_status) in self.stops.drain(..) {
             placer.stop(&allocation);
             report.plan.stops.push(AllocationStop { client_status, ..stop(&allocation, description) });
@@ -332,7 +332,7 @@ struct SystemGroup<'a, 'b, 'c> {
     deployment_id: Option<DeploymentId>,
     /// By node, the stopping allocations that still hold the capacity that a new one needs.
     stopping: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
-    dependency_gate: &'b DependencyGate,
+    dependency_check: &'b DependencyCheck,
 }
 
 impl SystemGroup<'_, '_, '_> {
@@ -340,7 +340,7 @@ impl SystemGroup<'_, '_, '_> {
     fn run(
         &mut self,
         cx: &ReconcileContext<'_>,
-        mut partitioned: NodePartition,
+        mut partitioned: AllocationsByAction,
         rollout: &mut Option<Deployment>,
         context: &Context,
     ) -> bool {
@@ -359,8 +359,8 @@ impl SystemGroup<'_, '_, '_> {
             run.stop(self.placer, allocation);
             self.report.plan.stops.push(stop(allocation, reason::NOT_NEEDED));
         }
-        partitioned.desired.stop += excluded.len() as u64;
-        partitioned.desired.ignore += temporarily_unfit.len() as u64;
+        partitioned.desired_updates.stop += excluded.len() as u64;
+        partitioned.desired_updates.ignore += temporarily_unfit.len() as u64;
         let occupied = to_update.iter().chain(&excluded).chain(&temporarily_unfit);
         let occupied: Vec<NodeId> = occupied.map(|allocation| allocation.node_id).collect();
         let vacant_rows: Vec<u32> = (0..self.placer.fleet.len() as u32)
@@ -389,15 +389,15 @@ impl SystemGroup<'_, '_, '_> {
         // A failed or paused deployment blocks replacements, but nodes without an allocation still get one.
         let is_blocked = deployment::blocks_progress(cx);
         let canaries = self.missing_canaries(&partitioned, to_update.len(), rollout.as_mut());
-        let mut update_budget = if is_blocked {
+        let mut remaining_updates = if is_blocked {
             0
         } else {
-            canaries.unwrap_or_else(|| self.update_budget(cx, &partitioned, to_update.len()))
+            canaries.unwrap_or_else(|| self.remaining_parallel_updates(cx, &partitioned, to_update.len()))
         };
         let mut withheld = 0;
-        if !self.dependency_gate.allows_placement(&group.name) {
-            partitioned.desired.place += to_place.len() as u64;
-            partitioned.desired.ignore += to_update.len() as u64;
+        if !self.dependency_check.allows_placement(&group.name) {
+            partitioned.desired_updates.place += to_place.len() as u64;
+            partitioned.desired_updates.ignore += to_update.len() as u64;
             withheld = std::mem::take(&mut to_update).len() + std::mem::take(&mut to_place).len();
         }
 
@@ -410,7 +410,7 @@ impl SystemGroup<'_, '_, '_> {
         // wait, indefinitely, for a group that is on no node at all, because that group's health is still unknown.
         let (mut exhausted, mut waiting) = (temporarily_unfit.len() as i64, 0);
         for allocation in &to_update {
-            if update_budget == 0 {
+            if remaining_updates == 0 {
                 match self.fits_replacement(&mut run, allocation) {
                     true if is_blocked || self.deployment_id.is_some() => waiting += 1,
                     // Without a deployment nothing else triggers these updates. The exit of the allocations replaced
@@ -419,13 +419,13 @@ impl SystemGroup<'_, '_, '_> {
                 }
                 continue;
             }
-            partitioned.desired.destructive_update += 1;
-            partitioned.desired.canary += u64::from(canaries.is_some());
+            partitioned.desired_updates.destructive_update += 1;
+            partitioned.desired_updates.canary += u64::from(canaries.is_some());
             run.stop(self.placer, allocation);
             let row = self.placer.fleet.find(allocation.node_id);
             match row.and_then(|row| self.place(&mut run, row, Some(allocation))) {
                 Some(placement) => {
-                    update_budget -= 1;
+                    remaining_updates -= 1;
                     self.report.plan.stops.push(stop(allocation, reason::UPDATING));
                     batch.placements.push(Placement { canary: canaries.is_some(), ..placement });
                 }
@@ -435,10 +435,10 @@ impl SystemGroup<'_, '_, '_> {
                 }
             }
         }
-        partitioned.desired.ignore += waiting as u64;
+        partitioned.desired_updates.ignore += waiting as u64;
         for row in to_place {
             let previous = self.placer.fleet.node(row).and_then(|node| partitioned.predecessors.get(&node.id)).cloned();
-            partitioned.desired.place += 1;
+            partitioned.desired_updates.place += 1;
             match self.place(&mut run, row, previous.as_ref()) {
                 Some(placement) => batch.placements.push(placement),
                 None => exhausted += 1,
@@ -453,7 +453,7 @@ impl SystemGroup<'_, '_, '_> {
         }
         let nothing_runs = batch.placements.is_empty() && partitioned.retained.is_empty() && withheld == 0;
         self.report.queued.insert(group.name.clone(), exhausted);
-        self.dependency_gate.record_blocked(self.report, &group.name, withheld);
+        self.dependency_check.record_blocked(self.report, &group.name, withheld);
         if exhausted > 0 || nothing_runs && !vacant_rows.is_empty() {
             let mut metric = run.metric(self.placer);
             metric.coalesced_failures = (exhausted - 1).max(0);
@@ -468,7 +468,7 @@ impl SystemGroup<'_, '_, '_> {
             batch.metrics = Some(Arc::new(metric));
             self.report.plan.placements.push(batch);
         }
-        self.report.record_desired_updates(&group.name, &partitioned.desired);
+        self.report.record_desired_updates(&group.name, &partitioned.desired_updates);
         run.finish(self.placer);
         changed == 0 && !(nothing_runs && exhausted > 0)
     }
@@ -532,7 +532,7 @@ impl SystemGroup<'_, '_, '_> {
     /// How many more nodes get a canary; `None` if the group does not wait for a promotion. A canary replaces its node's allocation.
     fn missing_canaries(
         &self,
-        partitioned: &NodePartition,
+        partitioned: &AllocationsByAction,
         updates: usize,
         rollout: Option<&mut Deployment>,
     ) -> Option<usize> {
@@ -552,36 +552,41 @@ impl SystemGroup<'_, '_, '_> {
     }
 
     /// How many allocations may be replaced now.
-    fn update_budget(&self, cx: &ReconcileContext<'_>, partitioned: &NodePartition, pending_updates: usize) -> usize {
-        let Some(update) = strategy(self.ask.group).filter(|_| self.ask.job.kind == JobType::System) else {
+    fn remaining_parallel_updates(
+        &self,
+        cx: &ReconcileContext<'_>,
+        partitioned: &AllocationsByAction,
+        pending_updates: usize,
+    ) -> usize {
+        let Some(update) = update_strategy(self.ask.group).filter(|_| self.ask.job.kind == JobType::System) else {
             return pending_updates;
         };
         let max_parallel = usize::try_from(update.max_parallel).unwrap_or(0);
         let Some(current) = cx.deployment else { return max_parallel };
-        let mut budget = max_parallel;
+        let mut remaining = max_parallel;
         for allocation in partitioned.retained.values().filter(|allocation| allocation.deployment_id == current.id) {
             match allocation.deployment_status.as_ref().and_then(|status| status.healthy) {
                 Some(false) => return 0,
                 Some(true) => {}
-                None => budget = budget.saturating_sub(1),
+                None => remaining = remaining.saturating_sub(1),
             }
         }
-        budget
+        remaining
     }
 
     /// Adds the group to a deployment, if this version needs one.
     fn add_to_deployment(
         &mut self,
         cx: &ReconcileContext<'_>,
-        partitioned: &NodePartition,
+        partitioned: &AllocationsByAction,
         updates: usize,
         rollout: &mut Option<Deployment>,
         context: &Context,
     ) {
         let job = self.ask.job;
         let name = &self.ask.group.name;
-        let Some(update) = strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
-        if !cx.was_deployed(name)
+        let Some(update) = update_strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
+        if !cx.version_had_deployment(name)
             && (!partitioned.has_current_version || updates > 0 || !partitioned.in_place.is_empty())
         {
             let rollout = rollout.get_or_insert_with(|| {

@@ -48,7 +48,7 @@ impl Target {
     }
 
     /// Whether the value can differ between nodes of one class.
-    pub fn is_unique(&self) -> bool {
+    pub fn varies_within_class(&self) -> bool {
         match self {
             Self::NodeId | Self::NodeName => true,
             Self::Attribute(key) | Self::Meta(key) => key.starts_with("unique."),
@@ -91,13 +91,13 @@ impl Target {
         let digits = |name: &str| name.bytes().filter(u8::is_ascii_digit).collect::<Vec<_>>();
         let expected_digits = digits(misspelled);
         let candidates = existing.keys().map(|name| name.as_str()).filter(|name| digits(name) == expected_digits);
-        let name = nomadd_text::nearest(misspelled, candidates)?;
+        let name = nomadd_text::closest_match(misspelled, candidates)?;
         // A short last segment is a different word, not a typo: `cpu.id` does not mean `cpu.os`.
         let [input_segment, suggested_segment] =
             [misspelled.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
         (input_segment.len() > 4
             || input_segment == suggested_segment
-            || nomadd_text::nearest(input_segment, [suggested_segment]).is_some())
+            || nomadd_text::closest_match(input_segment, [suggested_segment]).is_some())
         .then(|| format!("${{{kind}.{name}}}"))
     }
 }

@@ -31,7 +31,7 @@ mod services;
 mod volumes;
 
 /// The number of nodes with free capacity on which port, core and device assignment is tried.
-const MAX_OFFERS_TRIED: usize = 64;
+const MAX_ASSIGNMENTS_TRIED: usize = 64;
 
 /// The problem of one group or of the whole job, with suggested remedies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -149,7 +149,7 @@ fn explain_group(
             .iter()
             .zip(state.nodes())
             .filter(|(row, node)| {
-                row.ready && feasible::is_in_scope(job, node) && feasible::check_all(&ask, node).is_ok()
+                row.ready && feasible::is_in_pool_and_datacenters(job, node) && feasible::check_all(&ask, node).is_ok()
             })
             .count(),
         false => usize::try_from(group.count).unwrap_or(0),
@@ -166,8 +166,8 @@ fn explain_group(
     };
     let lacks_nodes =
         job.kind.is_system() && group.count > 0 && (desired == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
-    let gate = gates.state_for_group(&group.name);
-    if gate != DependencyState::Met && missing + outdated > 0 {
+    let dependency_state = gates.state_for_group(&group.name);
+    if dependency_state != DependencyState::Met && missing + outdated > 0 {
         dependencies::explain(state, job, group, gates, &mut explanation);
     } else if missing > failed || is_blocked || lacks_nodes {
         // A system job needs no placement on a node that already runs it.
@@ -210,10 +210,10 @@ fn explain_group(
         0 if explanation.reasons.is_empty() => return None,
         0 if job.kind.is_batch() => format!("{completed} of {desired} are complete, {running} are running"),
         0 => format!("{running} of {desired} are running"),
-        _ if gate == DependencyState::Failed => {
+        _ if dependency_state == DependencyState::Failed => {
             format!("{missing} of {desired} will not run because a dependency failed")
         }
-        _ if gate == DependencyState::Waiting => {
+        _ if dependency_state == DependencyState::Waiting => {
             format!("{missing} of {desired} wait for dependencies, {running} are running")
         }
         _ if failed == missing => format!("{failed} of {desired} have failed, {running} are running"),
@@ -382,7 +382,7 @@ fn explain_unplaced_with_capacity(
     if candidates.is_empty() {
         return;
     }
-    if let Some(failures) = offer_failures(state, ask, &candidates) {
+    if let Some(failures) = assignment_failures(state, ask, &candidates) {
         let failures: Vec<String> = failures.into_iter().collect();
         explanation.reasons.push(format!(
             "nodes with free capacity cannot assign the requested ports, cores or devices: {}",
@@ -408,15 +408,15 @@ fn explain_unplaced_with_capacity(
 }
 
 /// The reasons that port, core or device assignment fails on these nodes, or `None` if it succeeds on one.
-fn offer_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTreeSet<String>> {
+fn assignment_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTreeSet<String>> {
     let mut random = Random::new(0, EvaluationId::NONE);
-    let mut offer_error = |node: &Node| {
+    let mut assignment_error = |node: &Node| {
         let allocated = state.allocations_by_node(node.id).filter(|allocation| state.holds_resources(allocation));
         ResourceTable::new(node, allocated.map(|allocation| &*allocation.allocated_resources))
             .assign_resources(ask, node, &mut random)
             .err()
     };
-    nodes.iter().take(MAX_OFFERS_TRIED).map(|node| offer_error(node)).collect()
+    nodes.iter().take(MAX_ASSIGNMENTS_TRIED).map(|node| assignment_error(node)).collect()
 }
 
 /// Explains why allocations are not running. Identical reasons are reported once, for the first allocation.

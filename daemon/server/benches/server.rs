@@ -20,11 +20,11 @@ const NODES_PER_ENTRY: usize = 250;
 
 fn main() {
     let numbers: Vec<usize> = std::env::args().skip(1).filter_map(|argument| argument.parse().ok()).collect();
-    let loads = match numbers.as_slice() {
+    let workloads = match numbers.as_slice() {
         [jobs, count, nodes] => vec![(*jobs, *count, *nodes)],
         _ => vec![(20, 1000, 5000), (500, 1000, 5000)],
     };
-    for (jobs, count, nodes) in loads {
+    for (jobs, count, nodes) in workloads {
         let tokio_runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let (seconds, placed) = tokio_runtime.block_on(run(jobs, count, nodes));
         println!(
@@ -52,7 +52,7 @@ async fn run(jobs: usize, count: usize, nodes: usize) -> (f64, usize) {
     let mut config = Config::new(directory.path().join("server"));
     config.job_max_priority = 100;
     if let Ok(schedulers) = std::env::var("SCHEDULERS") {
-        config.schedulers = schedulers.parse().unwrap();
+        config.num_schedulers = schedulers.parse().unwrap();
     }
     let server = Server::start(config, raft.clone(), runtime.clone()).unwrap();
     register_nodes(&raft, nodes, jobs * count).await;

@@ -73,7 +73,7 @@ fn require_authoritative_region(server: &Server) -> EndpointResult<()> {
 async fn begin_write(server: &Server) -> EndpointResult<(MutexGuard<'_, ()>, Arc<State>)> {
     require_enabled(server)?;
     let guard = server.acl().write_lock.lock().await;
-    server.barrier().await?;
+    server.read_barrier().await?;
     Ok((guard, server.state()))
 }
 

@@ -67,7 +67,7 @@ fn is_stopping(allocation: &Allocation) -> bool {
 }
 
 /// Applies `transition` to those of `allocations` that are stopping; `None` if that changes nothing.
-pub(crate) fn mark_stopping<'a>(
+pub(crate) fn transition_stopping_allocations<'a>(
     allocations: impl Iterator<Item = &'a Arc<Allocation>>,
     transition: &DesiredTransition,
 ) -> Option<Command> {

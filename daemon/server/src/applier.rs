@@ -3,7 +3,7 @@
 //! The state machine rechecks every plan against the state at its log position and keeps only what is still valid, so
 //! no node is overcommitted across a leader change. A plan that is already known to be stale is dropped here, to save a
 //! log entry. Preempted jobs get their evaluations in the same entry. A plan's weight is its estimated size in KiB; a
-//! plan that is too large for one entry is split (`split`).
+//! plan that is too large for one entry is split (`split_off_excess`).
 
 use std::collections::BTreeSet;
 
@@ -93,7 +93,7 @@ fn placement_weight_kib(batch: &PlacementBatch) -> usize {
 
 /// Removes the part of a plan that exceeds one log entry, and returns it as the plan for the following entries.
 /// Placements stay with the stops and preemptions that free their capacity.
-pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
+pub(crate) fn split_off_excess(plan: &mut Plan) -> Option<Plan> {
     let (mut remaining_weight, mut overflow) = (PlanWriter::MAX_WEIGHT, Vec::new());
     for batch in &mut plan.placements {
         let placement_weight = placement_weight_kib(batch);
@@ -166,13 +166,13 @@ mod tests {
         let first = PlacementBatch { placements, ..PlacementBatch::default() };
         let (job_id, placements) = ("web".into(), vec![first, second]);
         let mut plan = Plan { job_id, placements, stops, preemptions, ..Plan::default() };
-        let rest = split(&mut plan).unwrap();
+        let rest = split_off_excess(&mut plan).unwrap();
         let counts = |plan: &Plan| {
             let placed: usize = plan.placements.iter().map(|batch| batch.placements.len()).sum();
             [placed, plan.preemptions.len(), plan.stops.len()]
         };
         assert_eq!(counts(&plan), [PlanWriter::MAX_WEIGHT, PlanWriter::MAX_WEIGHT, PlanWriter::MAX_WEIGHT + 1]);
         assert_eq!((counts(&rest), &*rest.job_id), ([10, 10, 9], "web"));
-        assert_eq!(split(&mut plan), None, "the remainder fits in one entry");
+        assert_eq!(split_off_excess(&mut plan), None, "the remainder fits in one entry");
     }
 }

@@ -110,7 +110,7 @@ impl BlockedEvaluations {
                 || evaluation.class_eligibility.get(class.as_str()).copied().unwrap_or(true)
         });
         let unblocked: Vec<_> = unblocked.map(|evaluation| evaluation.id).collect();
-        self.release(&unblocked)
+        self.remove_and_enqueue(&unblocked)
     }
 
     /// Retries the evaluations whose plans were rejected too often, once their backoff has elapsed.
@@ -124,7 +124,7 @@ impl BlockedEvaluations {
                 && self.conflicts.get(&job_key(evaluation)).is_none_or(|conflict| conflict.retry_at <= now)
         });
         let due: Vec<_> = due.map(|evaluation| evaluation.id).collect();
-        self.release(&due)
+        self.remove_and_enqueue(&due)
     }
 
     /// Stops tracking a job that is fully placed, stopped or purged. Returns its blocked evaluations.
@@ -152,7 +152,7 @@ impl BlockedEvaluations {
         Stats { blocked: self.evaluations.len(), escaped: self.escaped.len() }
     }
 
-    fn release(&mut self, ids: &[EvaluationId]) -> Vec<Action> {
+    fn remove_and_enqueue(&mut self, ids: &[EvaluationId]) -> Vec<Action> {
         ids.iter().filter_map(|&id| self.remove(id)).map(Action::Enqueue).collect()
     }
 

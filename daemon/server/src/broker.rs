@@ -49,7 +49,7 @@ pub struct Now {
 
 /// Identifies one delivery, so that an acknowledgement of an earlier delivery is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Token(pub(crate) u64);
+pub struct DeliveryToken(pub(crate) u64);
 
 /// An evaluation handed to a worker.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ pub struct Delivery {
     /// The evaluation to process.
     pub evaluation: Arc<Evaluation>,
     /// The token with which to acknowledge it.
-    pub token: Token,
+    pub token: DeliveryToken,
 }
 
 /// An action for `queue` to perform.
@@ -96,7 +96,7 @@ enum Stage {
     Pending,
     Ready,
     /// Delivered with this token and nack deadline; `None` while the timer is paused.
-    InFlight(Token, Option<Time>),
+    InFlight(DeliveryToken, Option<Time>),
 }
 
 #[derive(Debug)]
@@ -191,7 +191,7 @@ impl Broker {
         self.ready.remove(&next);
         let (.., id) = next;
         self.last_token += 1;
-        let token = Token(self.last_token);
+        let token = DeliveryToken(self.last_token);
         let deadline = now.monotonic.plus(self.limits.nack_timeout);
         let tracked = self.tracked.get_mut(&id)?;
         tracked.deliveries += 1;
@@ -203,10 +203,15 @@ impl Broker {
 
     /// Acknowledges a delivery. The job's newest pending evaluation becomes ready, and the others are superseded,
     /// except for delayed ones.
-    pub fn acknowledge(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
+    pub fn acknowledge(
+        &mut self,
+        id: EvaluationId,
+        token: DeliveryToken,
+        now: Now,
+    ) -> Result<Vec<Action>, StaleDelivery> {
         self.end_delivery(id, token)?;
         let Some(tracked) = self.tracked.remove(&id) else { return Ok(Vec::new()) };
-        let mut actions = self.release(id, &job_key(&tracked.evaluation));
+        let mut actions = self.release_job_slot(id, &job_key(&tracked.evaluation));
         if let Some(requeued) = tracked.requeued {
             actions.extend(self.enqueue(requeued, now));
         }
@@ -214,13 +219,13 @@ impl Broker {
     }
 
     /// Rejects a delivery. The evaluation is redelivered later, or fails at the delivery limit.
-    pub fn nack(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
+    pub fn nack(&mut self, id: EvaluationId, token: DeliveryToken, now: Now) -> Result<Vec<Action>, StaleDelivery> {
         self.end_delivery(id, token)?;
         Ok(self.redeliver(id, now))
     }
 
     /// Pauses the nack timer while the worker waits for a commit.
-    pub fn pause(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    pub fn pause(&mut self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         let tracked = self.tracked.get_mut(&id).ok_or(StaleDelivery)?;
         match tracked.stage {
             Stage::InFlight(current_token, deadline) if current_token == token => {
@@ -235,7 +240,7 @@ impl Broker {
     }
 
     /// Restarts the nack timer from the beginning.
-    pub fn resume(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<(), StaleDelivery> {
+    pub fn resume(&mut self, id: EvaluationId, token: DeliveryToken, now: Now) -> Result<(), StaleDelivery> {
         self.pause(id, token)?;
         let deadline = now.monotonic.plus(self.limits.nack_timeout);
         if let Some(tracked) = self.tracked.get_mut(&id) {
@@ -295,7 +300,7 @@ impl Broker {
                     }
                 }
             }
-            actions.extend(self.release(id, &key));
+            actions.extend(self.release_job_slot(id, &key));
         }
         actions
     }
@@ -363,7 +368,7 @@ impl Broker {
         }
     }
 
-    fn end_delivery(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    fn end_delivery(&mut self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         match self.tracked.get(&id) {
             Some(TrackedEvaluation { stage: Stage::InFlight(current_token, deadline), .. })
                 if *current_token == token =>
@@ -384,7 +389,7 @@ impl Broker {
             let evaluation = Arc::clone(&tracked.evaluation);
             self.tracked.remove(&id);
             let mut actions = vec![Action::Fail(Arc::clone(&evaluation))];
-            actions.extend(self.release(id, &job_key(&evaluation)));
+            actions.extend(self.release_job_slot(id, &job_key(&evaluation)));
             return actions;
         }
         if let Some(requeued) = tracked.requeued.take() {
@@ -401,7 +406,7 @@ impl Broker {
     }
 
     /// Frees the job's slot if `id` holds it.
-    fn release(&mut self, id: EvaluationId, key: &NamespacedKey) -> Vec<Action> {
+    fn release_job_slot(&mut self, id: EvaluationId, key: &NamespacedKey) -> Vec<Action> {
         let Some(slot) = self.jobs.get_mut(key) else { return Vec::new() };
         if slot.current != Some(id) {
             if slot.current.is_none() && slot.pending.is_empty() {

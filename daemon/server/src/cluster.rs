@@ -38,7 +38,7 @@ struct Inner {
     server: Server,
     gossip: Gossip,
     health_history: Mutex<HealthHistory>,
-    last_message: Mutex<String>,
+    last_logged_message: Mutex<String>,
     /// The error of the last gossip join, if it failed.
     join_failure: Mutex<Option<String>>,
 }
@@ -87,7 +87,7 @@ impl Cluster {
             server,
             gossip,
             health_history: Mutex::default(),
-            last_message: Mutex::default(),
+            last_logged_message: Mutex::default(),
             join_failure: Mutex::default(),
         }));
         cluster.0.server.set_cluster(cluster.clone());
@@ -109,7 +109,7 @@ impl Cluster {
             .filter(|status| status.raft_member.as_ref().is_some_and(|raft_member| raft_member.voter))
             .collect();
         if voters.is_empty() {
-            let last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = self.0.last_logged_message.lock().unwrap_or_else(PoisonError::into_inner);
             return Some(last.clone()).filter(|last| !last.is_empty());
         }
         let is_unavailable =
@@ -249,7 +249,7 @@ impl Cluster {
 
     /// Records a message, and returns whether it differs from the last one.
     fn is_new_message(&self, message: &str) -> bool {
-        let mut last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.last_logged_message.lock().unwrap_or_else(PoisonError::into_inner);
         let is_new = *last != message;
         if is_new {
             *last = message.to_owned();
@@ -257,7 +257,7 @@ impl Cluster {
         is_new
     }
 
-    async fn hello(&self, address: &str, bootstrap: bool) -> Result<ServerHelloResponse, RpcError> {
+    async fn call_server_hello(&self, address: &str, bootstrap: bool) -> Result<ServerHelloResponse, RpcError> {
         let server = &self.0.server;
         let connection = server.dial(address)?;
         let request =
@@ -314,8 +314,8 @@ impl Cluster {
         }
         if let Some(first) = alive.first().filter(|first| first.id != local_id) {
             // That server bootstraps. It is called only so that this one can report a broken RPC path, too.
-            match self.hello(&first.rpc_address, false).await {
-                Ok(_) => self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner).clear(),
+            match self.call_server_hello(&first.rpc_address, false).await {
+                Ok(_) => self.0.last_logged_message.lock().unwrap_or_else(PoisonError::into_inner).clear(),
                 Err(error) => self.warn_unreachable(first, &error),
             }
             return;
@@ -330,7 +330,7 @@ impl Cluster {
             if peer.id == local_id {
                 continue;
             }
-            match self.hello(&peer.rpc_address, true).await {
+            match self.call_server_hello(&peer.rpc_address, true).await {
                 Ok(response) if response.bootstrapped => {
                     tracing::info!(server = %peer.name, "a cluster already exists; waiting for its leader to add this server");
                     return;
@@ -386,7 +386,7 @@ impl Cluster {
                 continue;
             }
             let name = &peer.name;
-            let reason = match self.hello(&peer.rpc_address, false).await {
+            let reason = match self.call_server_hello(&peer.rpc_address, false).await {
                 Ok(response) if !response.bootstrapped => continue,
                 Ok(_) => format!("{name} is in a cluster already; waiting for its leader to add this server"),
                 Err(_) => format!(
@@ -449,7 +449,7 @@ impl Cluster {
         let is_duplicate = |peer: &GossipServer| peer.id == local_id && *peer.name != *name;
         let duplicate = self.alive_servers_in(&config.region).into_iter().find(is_duplicate)?;
         // Gossip also shows a renamed server under its old name for a while.
-        let response = self.hello(&duplicate.rpc_address, false).await.ok()?;
+        let response = self.call_server_hello(&duplicate.rpc_address, false).await.ok()?;
         (response.id == local_id.0 && response.name == duplicate.name).then_some(duplicate)
     }
 
@@ -457,7 +457,8 @@ impl Cluster {
         let (server, raft) = (&self.0.server, self.0.server.raft());
         match action {
             Action::Add(id, raft_server) => {
-                let response = self.hello(&raft_server.address, false).await.map_err(|error| error.to_string())?;
+                let response =
+                    self.call_server_hello(&raft_server.address, false).await.map_err(|error| error.to_string())?;
                 if let Some(reason) = self.rejection_reason(id, &response) {
                     self.log_error_once(reason);
                     return Ok(());
@@ -470,7 +471,8 @@ impl Cluster {
             Action::UpdateAddress(id, raft_server) => {
                 // This server need not confirm its own identity.
                 if id != raft.id() {
-                    let response = self.hello(&raft_server.address, false).await.map_err(|error| error.to_string())?;
+                    let response =
+                        self.call_server_hello(&raft_server.address, false).await.map_err(|error| error.to_string())?;
                     if response.id != id.0 {
                         return Err(format!("another server responds at {}", raft_server.address));
                     }
@@ -484,7 +486,7 @@ impl Cluster {
             }
             Action::Remove(id, reason) => {
                 let removed = raft.remove_server(id).await.map_err(|error| error.to_string());
-                server.update_cluster_mode();
+                server.update_single_server_flag();
                 removed?;
                 tracing::info!(%id, reason, "removed a server");
                 Ok(())

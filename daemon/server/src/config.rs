@@ -37,7 +37,7 @@ pub struct Config {
     /// The directory for this server's unreplicated files, such as its keystore. It is created if missing.
     pub directory: PathBuf,
     /// The initial number of scheduler workers; 0 disables scheduling on this server.
-    pub schedulers: usize,
+    pub num_schedulers: usize,
     /// The scheduler types that this server's workers run; empty for all.
     pub enabled_schedulers: Vec<String>,
     /// The limits of fuzzy search.
@@ -230,7 +230,7 @@ impl Config {
             autopilot: Settings::default(),
             dialer: None,
             directory,
-            schedulers: std::thread::available_parallelism().map_or(1, usize::from),
+            num_schedulers: std::thread::available_parallelism().map_or(1, usize::from),
             enabled_schedulers: Vec::new(),
             search: SearchConfig::default(),
             heartbeats: HeartbeatConfig::default(),

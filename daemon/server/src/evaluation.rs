@@ -6,7 +6,7 @@ use nomadd_model::{
     Duration, Evaluation, EvaluationId, EvaluationStatus, Job, Node, NodeStatus, SharedStr, Time, Trigger,
 };
 use nomadd_runtime::RandomSource;
-use nomadd_scheduler::feasible::is_in_scope;
+use nomadd_scheduler::feasible::is_in_pool_and_datacenters;
 use nomadd_state::{NamespacedKey, State, is_parent, job_is_finished};
 
 /// A new evaluation of a job. Indexes and times are set when it is applied.
@@ -63,7 +63,7 @@ pub fn for_node(state: &State, node: &Node, random: &RandomSource) -> Vec<Evalua
             seen.insert(key);
         }
     }
-    for job in state.jobs().filter(|job| runs_on_new_nodes(job) && is_in_scope(job, node)) {
+    for job in state.jobs().filter(|job| runs_on_new_nodes(job) && is_in_pool_and_datacenters(job, node)) {
         let key = NamespacedKey::new(&job.namespace, &job.id);
         if !seen.contains(&key) {
             evaluations.push(new_evaluation(&key));

@@ -32,7 +32,7 @@ pub async fn delete(
     for chunk in ids.chunks(MAX_DELETES_PER_ENTRY) {
         let command = EvaluationDelete { evaluations: chunk.to_vec(), ..EvaluationDelete::default() };
         index = server.commit(Command::EvaluationDelete(command)).await?.index;
-        server.queue().forget(chunk);
+        server.eval_queue().forget(chunk);
     }
     Ok((index, EvalDeleteResponse { count: ids.len() as i64 }))
 }

@@ -36,7 +36,7 @@ struct EventBatch {
 
 /// Estimates the bytes that an event keeps alive once the state no longer shares them. Without this bound, a buffer
 /// full of purged jobs or long task histories would outweigh the rest of a small server.
-fn estimated_size(event: &Event) -> usize {
+fn estimated_size_bytes(event: &Event) -> usize {
     match &event.payload {
         Some(Payload::Job(job)) => {
             let tasks: usize = job.task_groups.iter().map(|group| group.tasks.len()).sum();
@@ -215,7 +215,7 @@ fn to_json(index: u64, event: &Event) -> serde_json::Result<String> {
 
 impl EventBatch {
     fn new(index: u64, events: Arc<[Event]>) -> Self {
-        let size = events.iter().map(estimated_size).sum();
+        let size = events.iter().map(estimated_size_bytes).sum();
         Self { index, events, json_cache: OnceLock::new(), size }
     }
 

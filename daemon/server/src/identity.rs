@@ -52,7 +52,7 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
     })?;
     let (key_id, private_key) = signing_key::newest_key(server).await?;
     let claims = claims.with_issue_time(server.now(), server.runtime().random.id());
-    let signed = server.runtime().pool.run(move || signing::sign(&private_key, &key_id, &claims)).await;
+    let signed = server.runtime().blocking_pool.run(move || signing::sign(&private_key, &key_id, &claims)).await;
     let signed = signed.map_err(|error| EndpointError::server_error(error.to_string()))?;
     Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::server_error(error.to_string()))?) })
 }
@@ -60,6 +60,6 @@ pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Endpo
 /// Returns the claims of an identity signed by a key of this cluster. The caller must check its times and its
 /// allocation.
 pub(crate) fn verify(state: &State, token: &str) -> Option<Claims> {
-    signing_key::root_keys(state)
+    signing_key::root_keys_with_rsa_key(state)
         .find_map(|key| signing::verify(&key.rsa_public_key.0, &signing_key::key_id(key), token))
 }

@@ -67,8 +67,8 @@ pub async fn register(
         preserve_from_existing(&mut job, existing, preserve_counts, preserve_resources);
     }
     let inherited = if submission.is_none() { inherited_submission(&state, &job) } else { None };
-    assign_policy_ids(server, &mut job);
-    let submission = filter_submission(server, submission, &mut warnings).or(inherited);
+    assign_scaling_policy_ids(server, &mut job);
+    let submission = submission_within_size_limit(server, submission, &mut warnings).or(inherited);
     let evaluation = new_evaluation(server, &job, Trigger::JobRegister, eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
@@ -138,8 +138,9 @@ pub async fn deregister(
         let force_stop = allocations::force_stop_flag(&state);
         let transition =
             DesiredTransition { force_stop, no_shutdown_delay: Some(true), ..DesiredTransition::default() };
-        let forced = allocations::mark_stopping(state.allocations_by_job(namespace, id), &transition);
-        let index = match forced.filter(|_| options.no_shutdown_delay) {
+        let force_stop_command =
+            allocations::transition_stopping_allocations(state.allocations_by_job(namespace, id), &transition);
+        let index = match force_stop_command.filter(|_| options.no_shutdown_delay) {
             Some(command) => server.commit(command).await?.index,
             None => 0,
         };
@@ -331,7 +332,7 @@ fn preserve_from_existing(job: &mut Job, existing: &Job, preserve_counts: bool, 
 }
 
 /// Assigns an ID to each scaling policy that has none, because autoscalers look policies up by ID.
-fn assign_policy_ids(server: &Server, job: &mut Job) {
+fn assign_scaling_policy_ids(server: &Server, job: &mut Job) {
     for group in &mut job.task_groups {
         let task_policies = group.tasks.iter_mut().flat_map(|task| &mut task.scaling_policies);
         for policy in group.scaling.iter_mut().chain(task_policies).filter(|policy| policy.id.is_none()) {
@@ -349,7 +350,7 @@ fn inherited_submission(state: &State, job: &Job) -> Option<JobSubmission> {
     state.job_submission(&job.namespace, &job.id, current.version).map(|source| source.as_ref().clone())
 }
 
-fn filter_submission(
+fn submission_within_size_limit(
     server: &Server,
     submission: Option<JobSubmission>,
     warnings: &mut Vec<String>,

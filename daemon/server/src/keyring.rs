@@ -96,7 +96,8 @@ pub fn jwks(server: &Server) -> Value {
         })
         .collect();
     keys.extend(
-        signing_key::root_keys(&state).filter_map(|key| signing::jwk(&key.rsa_public_key.0, &signing_key::key_id(key))),
+        signing_key::root_keys_with_rsa_key(&state)
+            .filter_map(|key| signing::jwk(&key.rsa_public_key.0, &signing_key::key_id(key))),
     );
     json!({ "keys": keys })
 }
@@ -195,8 +196,8 @@ fn with_local_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) 
 /// How many variables, volumes and KV entries each key encrypts.
 fn ciphertext_counts(state: &State) -> BTreeMap<KeyId, usize> {
     let mut counts = BTreeMap::new();
-    for (_, _, sealed) in cipher::ciphertexts(state) {
-        *counts.entry(sealed.key_id).or_default() += 1;
+    for (_, _, ciphertext) in cipher::ciphertexts(state) {
+        *counts.entry(ciphertext.key_id).or_default() += 1;
     }
     counts
 }

@@ -45,10 +45,10 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) ->
             return Err(EndpointError::server_error(format!("namespace {name:?} not found")));
         }
         let in_region = |objects: &str| format!("namespace {name:?} has {objects} in regions: [{region}]");
-        if has_jobs(&state, name) {
+        if has_non_terminal_jobs(&state, name) {
             problems.push(in_region("non-terminal jobs"));
         }
-        if has_allocations(&state, name) {
+        if has_non_terminal_allocations(&state, name) {
             problems.push(in_region("non-terminal allocations"));
         }
     }
@@ -58,11 +58,11 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) ->
     Ok(server.commit(Command::NamespaceDelete(NamespaceDelete { names })).await?.index)
 }
 
-fn has_jobs(state: &State, namespace: &str) -> bool {
+fn has_non_terminal_jobs(state: &State, namespace: &str) -> bool {
     state.jobs_in_namespace(namespace).any(|job| job.status != nomadd_model::JobStatus::Dead)
 }
 
-fn has_allocations(state: &State, namespace: &str) -> bool {
+fn has_non_terminal_allocations(state: &State, namespace: &str) -> bool {
     // This includes allocations of purged jobs. A full scan is acceptable, because deletions are rare.
     state.allocations().any(|allocation| allocation.namespace == namespace && !allocation.client_status.is_terminal())
 }

@@ -46,7 +46,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) ->
             return Err(EndpointError::bad_request("node pool name is empty"));
         }
         let in_region = |objects: &str| format!("node pool {name:?} has {objects} in regions: [{region}]");
-        if has_jobs(&state, name) {
+        if has_non_terminal_jobs(&state, name) {
             problems.push(in_region("non-terminal jobs"));
         }
         if state.nodes().any(|node| node.node_pool == *name) {
@@ -92,7 +92,7 @@ fn is_built_in(name: &str) -> bool {
     matches!(name, "all" | "default")
 }
 
-fn has_jobs(state: &State, pool: &str) -> bool {
+fn has_non_terminal_jobs(state: &State, pool: &str) -> bool {
     state.jobs().any(|job| job.node_pool == pool && job.status != JobStatus::Dead)
 }
 

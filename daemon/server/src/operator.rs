@@ -57,7 +57,7 @@ async fn apply_scheduler_configuration(
     let committed = server.raft().propose(Command::SchedulerConfigurationSet(command)).await?;
     match committed.response.refused() {
         None => {
-            server.queue().set_broker_state(broker_state);
+            server.eval_queue().set_broker_state(broker_state);
             // Blocked evaluations may now be able to preempt.
             leader::unblock_all(&server, &server.state());
             Ok((committed.index, true))
@@ -123,7 +123,7 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -
         ));
     }
     server.raft().remove_server(member.id).await.map_err(|error| EndpointError::server_error(error.to_string()))?;
-    server.update_cluster_mode();
+    server.update_single_server_flag();
     Ok(())
 }
 
@@ -200,7 +200,7 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
     };
     let (settings, healthy_since) = (server.autopilot_settings(), cluster.healthy_since());
     let statuses = cluster.server_statuses();
-    let rows = statuses.iter().filter_map(|(id, status)| {
+    let entries = statuses.iter().filter_map(|(id, status)| {
         let raft_member = status.raft_member.as_ref()?;
         Some(ServerHealth {
             id: id.to_string(),
@@ -219,7 +219,7 @@ pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHea
             stable_since: healthy_since.get(id).copied().unwrap_or_default(),
         })
     });
-    Ok(rows.collect())
+    Ok(entries.collect())
 }
 
 /// Writes a snapshot of the newest state.

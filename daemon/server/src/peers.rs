@@ -156,7 +156,7 @@ impl Server {
         self.peers().is_single_server.store(mode == ClusterMode::SingleServer, Ordering::Release);
     }
     /// Sets the cluster mode from the Raft configuration.
-    pub(crate) fn update_cluster_mode(&self) {
+    pub(crate) fn update_single_server_flag(&self) {
         self.set_cluster_mode(if self.peer_servers().is_empty() {
             ClusterMode::SingleServer
         } else {

@@ -11,7 +11,7 @@ use nomadd_runtime::Clock;
 use tokio::sync::Notify;
 
 use crate::blocked::{self, BlockedEvaluations};
-use crate::broker::{self, Broker, Delivery, Limits, Now, StaleDelivery, Token, job_key};
+use crate::broker::{self, Broker, Delivery, DeliveryToken, Limits, Now, StaleDelivery, job_key};
 
 /// An evaluation that ended without a worker, and whose status must be committed.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,7 +46,7 @@ struct Inner {
     blocked: BlockedEvaluations,
     outbox: Vec<OutboxEntry>,
     /// The last delivery to each follower worker.
-    remote_deliveries: BTreeMap<u64, (EvaluationId, Token)>,
+    remote_deliveries: BTreeMap<u64, (EvaluationId, DeliveryToken)>,
     /// When `run_timers` wakes next, on the monotonic clock; `None` if nothing is due.
     next_wake: Option<Time>,
 }
@@ -208,7 +208,7 @@ impl Queue {
     }
 
     /// Acknowledges a delivery.
-    pub fn acknowledge(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    pub fn acknowledge(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
         let actions = inner.broker.acknowledge(id, token, self.now())?;
         self.apply_broker_actions(&mut inner, actions);
@@ -216,7 +216,7 @@ impl Queue {
     }
 
     /// Rejects a delivery that the worker could not finish.
-    pub fn nack(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    pub fn nack(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
         let actions = inner.broker.nack(id, token, self.now())?;
         self.apply_broker_actions(&mut inner, actions);
@@ -225,18 +225,18 @@ impl Queue {
     }
 
     /// Pauses the nack timer while the worker waits for a commit.
-    pub fn pause(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    pub fn pause(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         self.lock().broker.pause(id, token)
     }
 
     /// Pauses the nack timer until the guard is dropped, which also covers a cancelled call.
-    pub fn pause_guard(&self, id: EvaluationId, token: Token) -> Result<PauseGuard<'_>, StaleDelivery> {
+    pub fn pause_guard(&self, id: EvaluationId, token: DeliveryToken) -> Result<PauseGuard<'_>, StaleDelivery> {
         self.pause(id, token)?;
         Ok(PauseGuard { queue: self, id, token, resumed: false })
     }
 
     /// Restarts the nack timer.
-    pub fn resume(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    pub fn resume(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         self.lock().broker.resume(id, token, self.now())
     }
 
@@ -386,7 +386,7 @@ impl Queue {
 pub struct PauseGuard<'q> {
     queue: &'q Queue,
     id: EvaluationId,
-    token: Token,
+    token: DeliveryToken,
     resumed: bool,
 }
 

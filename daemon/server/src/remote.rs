@@ -9,7 +9,7 @@ use nomadd_rpc::{
 };
 
 use crate::applier::Submission;
-use crate::broker::{StaleDelivery, Token};
+use crate::broker::{DeliveryToken, StaleDelivery};
 use crate::error::EndpointError;
 use crate::keyring;
 use crate::server::Server;
@@ -35,7 +35,7 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
     let term = leadership.term;
     let token = |wire_token: u64| {
         if wire_token >> TERM_SHIFT == term & (u64::MAX >> TERM_SHIFT) {
-            Ok(Token(wire_token & ((1 << TERM_SHIFT) - 1)))
+            Ok(DeliveryToken(wire_token & ((1 << TERM_SHIFT) - 1)))
         } else {
             Err(stale_delivery_error(StaleDelivery))
         }
@@ -45,8 +45,8 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
             let EvaluationDequeueRequest { wait, worker, schedulers } = decode(request)?;
             let next = async {
                 match worker {
-                    0 => server.queue().dequeue_matching(&schedulers).await,
-                    worker => server.queue().dequeue_for_worker(worker, &schedulers).await,
+                    0 => server.eval_queue().dequeue_matching(&schedulers).await,
+                    worker => server.eval_queue().dequeue_for_worker(worker, &schedulers).await,
                 }
             };
             let dequeued = tokio::time::timeout(wait.to_std().min(MAX_DEQUEUE_WAIT), next).await;
@@ -66,19 +66,19 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
         }
         Method::EvaluationAck => {
             let EvaluationAckRequest { id, token: wire_token } = decode(request)?;
-            server.queue().acknowledge(id, token(wire_token)?).map_err(stale_delivery_error)?;
+            server.eval_queue().acknowledge(id, token(wire_token)?).map_err(stale_delivery_error)?;
             Ok(encode(&Acknowledged::default())?)
         }
         Method::EvaluationNack => {
             let EvaluationAckRequest { id, token: wire_token } = decode(request)?;
-            server.queue().nack(id, token(wire_token)?).map_err(stale_delivery_error)?;
+            server.eval_queue().nack(id, token(wire_token)?).map_err(stale_delivery_error)?;
             Ok(encode(&Acknowledged::default())?)
         }
         Method::PlanSubmit => {
             let PlanSubmitRequest { id, token: wire_token, plan, evaluations } = decode(request)?;
             let token = token(wire_token)?;
             // Pause the nack timer during the commit, but only for as long as the worker waits for it.
-            let pause_guard = server.queue().pause_guard(id, token).map_err(stale_delivery_error)?;
+            let pause_guard = server.eval_queue().pause_guard(id, token).map_err(stale_delivery_error)?;
             let written = server.plans().write(Submission { plan, evaluations }).await;
             pause_guard.resume().map_err(stale_delivery_error)?;
             Ok(encode(&written.map_err(to_rpc_error)?)?)
@@ -89,7 +89,9 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
             // committed.
             let _pause_guard = match wire_token {
                 0 => None,
-                wire_token => Some(server.queue().pause_guard(id, token(wire_token)?).map_err(stale_delivery_error)?),
+                wire_token => {
+                    Some(server.eval_queue().pause_guard(id, token(wire_token)?).map_err(stale_delivery_error)?)
+                }
             };
             if reblock_if_unchanged(server, &evaluations) {
                 return Ok(encode(&Acknowledged { index: server.state().index() })?);

@@ -45,13 +45,13 @@ pub type VisibilityFilter<'a> = &'a dyn Fn(&SearchObject<'_>) -> bool;
 
 /// The objects of one context that are searched: those of the requested namespace that the caller may see.
 #[derive(Clone, Copy)]
-struct Scope<'a> {
+struct SearchFilter<'a> {
     context: &'a str,
     namespace: &'a str,
     visible: VisibilityFilter<'a>,
 }
 
-impl Scope<'_> {
+impl SearchFilter<'_> {
     fn contains(self, namespace: &str, id: &str) -> bool {
         (self.namespace == "*" || namespace.is_empty() || namespace == self.namespace)
             && (self.visible)(&SearchObject { context: self.context, namespace, id })
@@ -73,7 +73,7 @@ pub fn prefix_filtered(
     let contexts = parse_contexts(&request.context)?;
     let mut response = SearchResponse::default();
     for context in contexts {
-        let (matches, truncated) = search_context(state, Scope { context, namespace, visible }, &request.prefix);
+        let (matches, truncated) = search_context(state, SearchFilter { context, namespace, visible }, &request.prefix);
         response.matches.insert(context.to_owned(), Some(matches).filter(|matches| !matches.is_empty()));
         response.truncations.insert(context.to_owned(), truncated);
     }
@@ -98,41 +98,41 @@ fn parse_contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
     }
 }
 
-fn search_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>, bool) {
-    let is_in_scope = |object_namespace: &str| scope.contains(object_namespace, "");
-    let name_matches = |name: &&String| name.starts_with(prefix) && scope.contains("", name);
-    match scope.context {
-        "jobs" if scope.namespace != "*" => {
-            let found = state.jobs_by_prefix(scope.namespace, prefix).filter(|job| is_in_scope(&job.namespace));
+fn search_context(state: &State, filter: SearchFilter<'_>, prefix: &str) -> (Vec<String>, bool) {
+    let is_searched = |object_namespace: &str| filter.contains(object_namespace, "");
+    let name_matches = |name: &&String| name.starts_with(prefix) && filter.contains("", name);
+    match filter.context {
+        "jobs" if filter.namespace != "*" => {
+            let found = state.jobs_by_prefix(filter.namespace, prefix).filter(|job| is_searched(&job.namespace));
             take_limited(found.map(|job| job.id.to_string()))
         }
         "jobs" => {
-            let found = state.jobs().filter(|job| job.id.starts_with(prefix) && is_in_scope(&job.namespace));
+            let found = state.jobs().filter(|job| job.id.starts_with(prefix) && is_searched(&job.namespace));
             take_limited(found.map(|job| job.id.to_string()))
         }
         "node_pools" => take_limited(state.node_pools().map(|pool| &pool.name).filter(name_matches).cloned()),
         "namespaces" => take_limited(state.namespaces().map(|namespace| &namespace.name).filter(name_matches).cloned()),
         "plugins" | "volumes" | "host_volumes" | "vars" => {
-            take_limited(storage_objects(state, scope).map(|object| object.id).filter(|id| id.starts_with(prefix)))
+            take_limited(storage_objects(state, filter).map(|object| object.id).filter(|id| id.starts_with(prefix)))
         }
         _ if !is_uuid_prefix(prefix) => (Vec::new(), false),
         "allocs" => {
-            let found = state.allocations_by_prefix(prefix).filter(|alloc| is_in_scope(&alloc.namespace));
+            let found = state.allocations_by_prefix(prefix).filter(|alloc| is_searched(&alloc.namespace));
             take_limited(found.map(|alloc| alloc.id.to_string()))
         }
         "nodes" => {
-            take_limited(state.nodes_by_prefix(prefix).filter(|_| is_in_scope("")).map(|node| node.id.to_string()))
+            take_limited(state.nodes_by_prefix(prefix).filter(|_| is_searched("")).map(|node| node.id.to_string()))
         }
         "evals" => {
-            let found = state.evaluations_by_prefix(prefix).filter(|eval| is_in_scope(&eval.namespace));
+            let found = state.evaluations_by_prefix(prefix).filter(|eval| is_searched(&eval.namespace));
             take_limited(found.map(|eval| eval.id.to_string()))
         }
         "deployment" => {
-            let found = state.deployments_by_prefix(prefix).filter(|deployment| is_in_scope(&deployment.namespace));
+            let found = state.deployments_by_prefix(prefix).filter(|deployment| is_searched(&deployment.namespace));
             take_limited(found.map(|deployment| deployment.id.to_string()))
         }
         "scaling_policy" => {
-            let groups = state.jobs().filter(|job| is_in_scope(&job.namespace)).flat_map(|job| &job.task_groups);
+            let groups = state.jobs().filter(|job| is_searched(&job.namespace)).flat_map(|job| &job.task_groups);
             let ids = groups.filter_map(|group| group.scaling.as_ref()).map(|policy| policy.id.to_string());
             take_limited(ids.filter(|id| id.starts_with(prefix)))
         }
@@ -149,13 +149,13 @@ struct NamedObject {
 }
 
 /// The objects of the contexts `plugins`, `volumes`, `host_volumes` and `vars`.
-fn storage_objects<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item = NamedObject> + use<'a> {
+fn storage_objects<'a>(state: &'a State, filter: SearchFilter<'a>) -> impl Iterator<Item = NamedObject> + use<'a> {
     let named = |id: &str, name: &str, object_namespace: &str| NamedObject {
         id: id.to_owned(),
         name: name.to_owned(),
         namespace: object_namespace.to_owned(),
     };
-    let objects: Box<dyn Iterator<Item = NamedObject>> = match scope.context {
+    let objects: Box<dyn Iterator<Item = NamedObject>> = match filter.context {
         "plugins" => Box::new(state.csi_plugins().into_keys().map(move |id| named(&id, &id, ""))),
         "volumes" => Box::new(
             state
@@ -171,7 +171,7 @@ fn storage_objects<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item
             state.variables().map(move |stored| named(&stored.meta.path, &stored.meta.path, &stored.meta.namespace)),
         ),
     };
-    objects.filter(move |object| scope.contains(&object.namespace, &object.id))
+    objects.filter(move |object| filter.contains(&object.namespace, &object.id))
 }
 
 fn take_limited(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {

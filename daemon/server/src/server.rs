@@ -32,8 +32,8 @@ use crate::nodes::updates::ClientUpdateWriter;
 use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::streams::Streams;
-use crate::variables::locks::Renewals;
-use crate::volumes::Coordinator;
+use crate::variables::locks::LockRenewals;
+use crate::volumes::VolumeCoordinator;
 use crate::worker::pool::WorkerConfig;
 use crate::worker::{self, EvaluationWriter};
 
@@ -61,8 +61,8 @@ struct ServerInner {
     config: Config,
     raft: Raft,
     runtime: Runtime,
-    queue: Queue,
-    workers: watch::Sender<WorkerConfig>,
+    eval_queue: Queue,
+    worker_config: watch::Sender<WorkerConfig>,
     plans: BatchQueue<PlanWriter>,
     evaluations: BatchQueue<EvaluationWriter>,
     client_updates: BatchQueue<ClientUpdateWriter>,
@@ -79,8 +79,8 @@ struct ServerInner {
     peers: Peers,
     streams: Streams,
     inboxes: Inboxes,
-    lock_renewals: Renewals,
-    volumes: Coordinator,
+    lock_renewals: LockRenewals,
+    volumes: VolumeCoordinator,
     leader_tasks: ArcSwap<Tasks>,
     /// Held shared while a plan is computed and committed, and exclusively by a worker whose plan was rejected.
     plan_retry_lock: RwLock<()>,
@@ -102,8 +102,8 @@ impl Server {
         let (node_events, write_node_events) = BatchQueue::new(NodeEventBatch, raft.clone(), BATCH_QUEUE_CAPACITY);
         let (dispatches, write_dispatches) = BatchQueue::new(DispatchWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let server = Self(Arc::new(ServerInner {
-            queue: Queue::new(config.broker, runtime.clock.clone()),
-            workers: watch::Sender::new(WorkerConfig::new(&config)),
+            eval_queue: Queue::new(config.broker, runtime.clock.clone()),
+            worker_config: watch::Sender::new(WorkerConfig::new(&config)),
             plans,
             evaluations,
             client_updates,
@@ -119,8 +119,8 @@ impl Server {
             events: Events::default(),
             streams: Streams::default(),
             inboxes: Inboxes::default(),
-            lock_renewals: Renewals::default(),
-            volumes: Coordinator::default(),
+            lock_renewals: LockRenewals::default(),
+            volumes: VolumeCoordinator::default(),
             plan_retry_lock: RwLock::new(()),
             outdated_servers: ArcSwap::default(),
             state_replacements: watch::Sender::new(0),
@@ -195,7 +195,7 @@ impl Server {
 
     /// The lengths of the evaluation queue.
     pub fn queue_stats(&self) -> crate::queue::Stats {
-        self.0.queue.stats()
+        self.0.eval_queue.stats()
     }
 
     /// The buffer of the event stream.
@@ -272,15 +272,15 @@ impl Server {
     }
 
     /// Waits until everything that was committed before is applied here.
-    pub(crate) async fn barrier(&self) -> EndpointResult<u64> {
+    pub(crate) async fn read_barrier(&self) -> EndpointResult<u64> {
         Ok(self.0.raft.read_barrier().await?)
     }
 
-    pub(crate) fn queue(&self) -> &Queue {
-        &self.0.queue
+    pub(crate) fn eval_queue(&self) -> &Queue {
+        &self.0.eval_queue
     }
-    pub(crate) fn workers(&self) -> &watch::Sender<WorkerConfig> {
-        &self.0.workers
+    pub(crate) fn worker_config_sender(&self) -> &watch::Sender<WorkerConfig> {
+        &self.0.worker_config
     }
     pub(crate) fn plans(&self) -> &BatchQueue<PlanWriter> {
         &self.0.plans
@@ -297,10 +297,10 @@ impl Server {
     pub(crate) fn dispatches(&self) -> &BatchQueue<DispatchWriter> {
         &self.0.dispatches
     }
-    pub(crate) fn lock_renewals(&self) -> &Renewals {
+    pub(crate) fn lock_renewals(&self) -> &LockRenewals {
         &self.0.lock_renewals
     }
-    pub(crate) fn volumes(&self) -> &Coordinator {
+    pub(crate) fn volumes(&self) -> &VolumeCoordinator {
         &self.0.volumes
     }
     pub(crate) fn acl(&self) -> &AclState {

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nomadd_model::NodeId;
-use nomadd_rpc::{Link, LinkEnd, NodeControlMessage, Reachability, RpcError, Tunnel, encode};
+use nomadd_rpc::{Link, LinkCloseReason, NodeControlMessage, Reachability, RpcError, Tunnel, encode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -39,7 +39,7 @@ pub(crate) struct UnresponsiveNode {
     /// The time since its last message.
     pub idle_time: Duration,
     /// How its connection ended; `None` while it is still open.
-    pub end: Option<LinkEnd>,
+    pub end: Option<LinkCloseReason>,
 }
 
 struct OpenStream {
@@ -50,7 +50,7 @@ struct OpenStream {
 }
 
 struct EndedStream {
-    end: LinkEnd,
+    end: LinkCloseReason,
     last_message_at: Instant,
     ended_at: Instant,
     last_reported: Option<Instant>,
@@ -118,7 +118,7 @@ impl Streams {
     }
 
     /// Records that a node's connection has ended after its stream.
-    pub(crate) fn record_disconnect(&self, node: NodeId, end: LinkEnd, idle_time: Duration) {
+    pub(crate) fn record_disconnect(&self, node: NodeId, end: LinkCloseReason, idle_time: Duration) {
         let mut inner = self.lock();
         if !inner.nodes.contains_key(&node) {
             let ended_at = Instant::now();
@@ -162,12 +162,13 @@ impl Streams {
         ended_streams.retain(|_, stream| now.duration_since(stream.ended_at) < ENDED_STREAM_RETENTION);
         let open = nodes.iter_mut().filter_map(|(node, open)| {
             let idle_time = open.link.idle_time();
-            let unresponsive = UnresponsiveNode { node: *node, idle_time, end: open.link.end() };
+            let unresponsive = UnresponsiveNode { node: *node, idle_time, end: open.link.close_reason() };
             (idle_time.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
                 .then_some((unresponsive, &mut open.last_reported))
         });
         let ended = ended_streams.iter_mut().filter_map(|(node, stream)| {
-            let may_reopen = stream.end == LinkEnd::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
+            let may_reopen =
+                stream.end == LinkCloseReason::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
             let unresponsive = UnresponsiveNode {
                 node: *node,
                 idle_time: now.duration_since(stream.last_message_at),
@@ -306,19 +307,19 @@ mod tests {
         let stream_id = streams.open(NODE, mpsc::channel(1).0, link());
         assert_eq!(reports(), []);
         assert!(streams.is_live(NODE) && streams.close(NODE, stream_id));
-        streams.record_disconnect(NODE, LinkEnd::Unresponsive, KEEPALIVE_TIMEOUT);
-        assert_eq!(reports(), [Some(LinkEnd::Unresponsive)]);
+        streams.record_disconnect(NODE, LinkCloseReason::Unresponsive, KEEPALIVE_TIMEOUT);
+        assert_eq!(reports(), [Some(LinkCloseReason::Unresponsive)]);
         assert_eq!(reports(), [], "reports are rate limited");
         tokio::time::advance(REPORT_INTERVAL).await;
-        assert_eq!(reports(), [Some(LinkEnd::Unresponsive)]);
+        assert_eq!(reports(), [Some(LinkCloseReason::Unresponsive)]);
         let stream_id = streams.open(NODE, mpsc::channel(1).0, link());
         tokio::time::advance(REPORT_INTERVAL).await;
         assert_eq!(reports(), [], "the node has reconnected");
         streams.close(NODE, stream_id);
-        streams.record_disconnect(NODE, LinkEnd::Closed, Duration::ZERO);
+        streams.record_disconnect(NODE, LinkCloseReason::Closed, Duration::ZERO);
         assert_eq!(reports(), []);
         tokio::time::advance(REOPEN_TIMEOUT).await;
-        assert_eq!(reports(), [Some(LinkEnd::Closed)]);
+        assert_eq!(reports(), [Some(LinkCloseReason::Closed)]);
         tokio::time::advance(ENDED_STREAM_RETENTION).await;
         assert_eq!(reports(), []);
     }

@@ -55,7 +55,7 @@ pub async fn put(
         return Err(EndpointError::bad_request("empty variables are invalid"));
     }
     validate::check_items(&variable.items)?;
-    let items = keyring::encrypt(server, owner(&variable), &variable.items).await?;
+    let items = keyring::encrypt(server, encryption_context(&variable), &variable.items).await?;
     let (namespace, path) = (variable.namespace.clone(), variable.path.clone());
     let set = VariableSet { namespace, path, items, check_index: cas, lock_id: lock_id(&variable) };
     write(server, Command::VariableSet(set), variable).await
@@ -111,7 +111,7 @@ fn conflict_outcome(server: &Server, index: u64, request: Variable) -> EndpointR
     })
 }
 
-fn owner(variable: &Variable) -> EncryptionContext<'_> {
+fn encryption_context(variable: &Variable) -> EncryptionContext<'_> {
     EncryptionContext::Variable { namespace: &variable.namespace, path: &variable.path }
 }
 

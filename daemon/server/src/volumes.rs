@@ -34,7 +34,7 @@ pub enum NodeConfirmation {
 
 /// Serialises this server's volume operations. Nothing in it needs to survive a leader change.
 #[derive(Debug, Default)]
-pub(crate) struct Coordinator {
+pub(crate) struct VolumeCoordinator {
     plugins: KeyedLock<String>,
     csi_volumes: KeyedLock<NamespacedKey>,
     /// Keyed by namespace, name and node, because volumes on several nodes may share a name.
@@ -76,7 +76,9 @@ async fn commit(server: &Server, command: Command) -> VolumeResult<u64> {
 
 /// A stored volume with its secrets decrypted, as plugins need it.
 fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
-    let owner = EncryptionContext::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
-    let secrets = keyring::decrypt(server, state, owner, stored.secrets.as_ref()).map_err(retryable_error)?;
+    let encryption_context =
+        EncryptionContext::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
+    let secrets =
+        keyring::decrypt(server, state, encryption_context, stored.secrets.as_ref()).map_err(retryable_error)?;
     Ok(CSIVolume { secrets, ..stored.volume.clone() })
 }

@@ -12,7 +12,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{AllocationMetric, Duration as SignedDuration, Evaluation, EvaluationStatus, PlanResult, SharedStr, Time};
+use nomadd_model::{
+    AllocationMetric, Duration as SignedDuration, Evaluation, EvaluationStatus, PlanResult, SharedStr, Time,
+};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -25,7 +27,7 @@ use nomadd_state::{Command, EvaluationUpsert, Response};
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard, oneshot};
 use tokio::time::timeout;
 
-use crate::applier::{Submission, split};
+use crate::applier::{Submission, split_off_excess};
 use crate::batch::BatchWriter;
 use crate::broker::Delivery;
 use crate::error::{EndpointError, EndpointResult};
@@ -64,10 +66,11 @@ impl BatchWriter for EvaluationWriter {
 }
 
 /// Starts the leader's workers in `leader_tasks`, and more when the count is raised.
-pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
+pub(crate) async fn run_leader_pool(server: Server, leader_tasks: Tasks) {
     pool::spawn_workers(&server, |slot| {
         let server = server.clone();
-        tasks.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || run_leader_worker(server.clone(), slot));
+        leader_tasks
+            .spawn_restarting(TaskKind::Worker, "scheduler-worker", move || run_leader_worker(server.clone(), slot));
     })
     .await;
 }
@@ -84,25 +87,25 @@ pub(crate) async fn run_follower_pool(server: Server) {
 /// Runs a worker on the leader. Never returns.
 async fn run_leader_worker(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
-    let mut config = server.workers().subscribe();
+    let mut config = server.worker_config_sender().subscribe();
     loop {
         let kinds = pool::wait_until_active(&mut config, slot).await;
         let started = std::time::Instant::now();
         let delivery = tokio::select! {
             biased;
             () = pool::wait_for_change(&mut config) => continue,
-            delivery = server.queue().dequeue_matching(&kinds) => delivery,
+            delivery = server.eval_queue().dequeue_matching(&kinds) => delivery,
         };
         metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(started.elapsed().as_secs_f64() * 1e3);
         let id = delivery.evaluation.id;
         let written = match process_evaluation(&server, &PlanTarget::Local, &mut scheduler, &delivery).await {
             Ok(evaluations) if evaluations.is_empty() || reblock_if_unchanged(&server, &evaluations) => {
-                let _ = server.queue().acknowledge(id, delivery.token);
+                let _ = server.eval_queue().acknowledge(id, delivery.token);
                 continue;
             }
             // The result of a stale delivery is outdated. For a current one, the nack timer is paused during the
             // commit.
-            Ok(evaluations) => match server.queue().pause(id, delivery.token) {
+            Ok(evaluations) => match server.eval_queue().pause(id, delivery.token) {
                 Ok(()) => server.evaluations().send(evaluations).await,
                 Err(stale) => Err(EndpointError::server_error(stale.to_string())),
             },
@@ -117,7 +120,7 @@ async fn run_leader_worker(server: Server, slot: usize) {
             Err(error) => {
                 tracing::warn!(evaluation = %id, %error, "failed to process an evaluation; retrying");
                 // A stale delivery has already been redelivered.
-                let _ = server.queue().nack(id, delivery.token);
+                let _ = server.eval_queue().nack(id, delivery.token);
             }
         }
     }
@@ -136,7 +139,7 @@ async fn run_follower_worker(server: Server, slot: usize) {
     let worker = worker_id(server.raft().id(), slot);
     let mut leadership = server.raft().leadership();
     let mut is_caught_up = false;
-    let mut config = server.workers().subscribe();
+    let mut config = server.worker_config_sender().subscribe();
     loop {
         let kinds = pool::wait_until_active(&mut config, slot).await;
         let is_idle = { leadership.borrow_and_update().is_leader || server.leader().is_none() };
@@ -175,7 +178,7 @@ async fn process_for_leader(
     let target =
         PlanTarget::Leader { connection: Arc::clone(&leader), token, clock_offset: clock_offset(now, server.now()) };
     // The broker's own token stays on the leader. This worker uses the wire token in `target`.
-    let delivery = Delivery { evaluation: Arc::new(evaluation), token: crate::broker::Token(0) };
+    let delivery = Delivery { evaluation: Arc::new(evaluation), token: crate::broker::DeliveryToken(0) };
     let ack_request = EvaluationAckRequest { id, token };
     let written = match process_evaluation(server, &target, scheduler, &delivery).await {
         Ok(evaluations) if evaluations.is_empty() => Ok(()),
@@ -203,7 +206,8 @@ enum PlanTarget {
 }
 
 /// How far the leader's clock is ahead of this server's; zero if the leader did not send its time.
-fn clock_offset(leader: Time, local: Time) -> SignedDuration { if leader == Time::default() { SignedDuration::default() } else { leader.since(local) }
+fn clock_offset(leader: Time, local: Time) -> SignedDuration {
+    if leader == Time::default() { SignedDuration::default() } else { leader.since(local) }
 }
 
 /// Acknowledges an evaluation once its outcome is durable.
@@ -214,12 +218,12 @@ async fn acknowledge_when_committed(
 ) {
     let id = delivery.evaluation.id;
     let outcome = match written.await {
-        Ok(Ok(_)) => server.queue().acknowledge(id, delivery.token),
+        Ok(Ok(_)) => server.eval_queue().acknowledge(id, delivery.token),
         Ok(Err(error)) => {
             tracing::warn!(evaluation = %id, %error, "failed to commit the outcome of an evaluation; retrying");
-            server.queue().nack(id, delivery.token)
+            server.eval_queue().nack(id, delivery.token)
         }
-        Err(_) => server.queue().nack(id, delivery.token),
+        Err(_) => server.eval_queue().nack(id, delivery.token),
     };
     if let Err(stale) = outcome {
         tracing::debug!(evaluation = %id, %stale, "stale acknowledgement");
@@ -235,7 +239,7 @@ pub(crate) fn reblock_if_unchanged(server: &Server, updated: &[Evaluation]) -> b
     let is_unchanged = state.evaluation(updated.id).is_some_and(|stored| is_blocked_unchanged(stored, updated));
     if is_unchanged {
         // Set the index as if it were committed, so that the next worker's state is at least as new as this server's.
-        server.queue().enqueue(Arc::new(Evaluation { modify_index: state.index(), ..updated.clone() }));
+        server.eval_queue().enqueue(Arc::new(Evaluation { modify_index: state.index(), ..updated.clone() }));
     }
     is_unchanged
 }
@@ -289,7 +293,7 @@ async fn process_evaluation(
             return Ok(updates);
         };
         // An `all_at_once` plan cannot be split.
-        let mut rest = if plan.all_at_once { None } else { split(&mut plan) };
+        let mut rest = if plan.all_at_once { None } else { split_off_excess(&mut plan) };
         let mut result = submit(server, target, delivery, Submission { plan, evaluations: delayed }).await?;
         let mut placed = result.placed;
         while result.refresh_index == 0
@@ -297,7 +301,7 @@ async fn process_evaluation(
         {
             // The job was unchanged up to this index. A later change gets the remaining plan rejected and recomputed.
             plan.snapshot_index = result.index;
-            rest = split(&mut plan);
+            rest = split_off_excess(&mut plan);
             result = submit(server, target, delivery, Submission { plan, evaluations: Vec::new() }).await?;
             placed += result.placed;
         }
@@ -345,14 +349,14 @@ async fn schedule(
     let (context, state, task_evaluation) = (scheduler_context(server, target), server.state(), Arc::clone(evaluation));
     let mut owned_scheduler = std::mem::take(scheduler);
     let started = tokio::time::Instant::now();
-    let is_idle = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
+    let has_nothing_to_schedule = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
     let compute = move || {
         let outcome = owned_scheduler.process(&state, &task_evaluation, &context);
         (outcome, owned_scheduler)
     };
-    let computed = match is_idle {
+    let computed = match has_nothing_to_schedule {
         true => std::panic::catch_unwind(AssertUnwindSafe(compute)).map_err(|_| nomadd_runtime::pool::WorkAborted),
-        false => server.runtime().pool.run(compute).await,
+        false => server.runtime().blocking_pool.run(compute).await,
     };
     let (mut outcome, owned_scheduler) =
         computed.map_err(|aborted| EndpointError::server_error(aborted.to_string()))?;
@@ -395,7 +399,7 @@ async fn submit(
         let rpc = call::<_, PlanResult>(&**connection, Method::PlanSubmit, &request);
         return with_timeout(RPC_TIMEOUT, rpc).await.map_err(|error| EndpointError::server_error(error.to_string()));
     }
-    let (queue, id) = (server.queue(), delivery.evaluation.id);
+    let (queue, id) = (server.eval_queue(), delivery.evaluation.id);
     let stale_error = |stale: crate::broker::StaleDelivery| EndpointError::server_error(stale.to_string());
     let pause_guard = queue.pause_guard(id, delivery.token).map_err(stale_error)?;
     let started = std::time::Instant::now();
@@ -417,7 +421,11 @@ mod tests {
         for (leader, local) in [(later, earlier), (earlier, later)] {
             assert_eq!(local.plus(clock_offset(leader, local)), leader);
         }
-        assert_eq!(clock_offset(Time::default(), earlier), SignedDuration::default(), "an earlier release sends no time");
+        assert_eq!(
+            clock_offset(Time::default(), earlier),
+            SignedDuration::default(),
+            "an earlier release sends no time"
+        );
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub struct Finding {
     /// The name of the check, in one word.
     pub check: &'static str,
     /// The severity.
-    pub verdict: Severity,
+    pub severity: Severity,
     /// A one-sentence description.
     pub message: String,
     /// The suggested repair, as a command where possible.
@@ -56,15 +56,15 @@ pub struct Finding {
 
 impl Finding {
     fn passed(check: &'static str, message: impl Into<String>) -> Self {
-        Self { check, verdict: Severity::Passed, message: message.into(), repair: None }
+        Self { check, severity: Severity::Passed, message: message.into(), repair: None }
     }
     fn with_repair(
-        verdict: Severity,
+        severity: Severity,
         check: &'static str,
         message: impl Into<String>,
         repair: impl Into<String>,
     ) -> Self {
-        Self { check, verdict, message: message.into(), repair: Some(repair.into()) }
+        Self { check, severity, message: message.into(), repair: Some(repair.into()) }
     }
 }
 
@@ -107,7 +107,7 @@ pub fn run_checks(facts: &Facts) -> Vec<Finding> {
 
 /// 1 if there is a problem, otherwise 2 if something could not be checked, otherwise 0.
 pub fn exit_code(findings: &[Finding]) -> u8 {
-    match findings.iter().map(|finding| finding.verdict).max() {
+    match findings.iter().map(|finding| finding.severity).max() {
         Some(Severity::Problem) => 1,
         Some(Severity::Unknown) => 2,
         _ => 0,
@@ -124,15 +124,15 @@ fn install_command(family: DistroFamily, debian: &str, rpm: &str) -> String {
 }
 
 fn check_kernel(facts: &Facts) -> Finding {
-    let mut parts = facts.kernel.split(['.', '-', '+']).map(|part| part.parse::<u32>().ok());
+    let mut parts = facts.kernel_release.split(['.', '-', '+']).map(|part| part.parse::<u32>().ok());
     let Some((major, minor)) = parts.next().flatten().zip(parts.next().flatten()) else {
-        let message = format!("cannot parse the kernel release {:?}", facts.kernel);
-        return Finding { check: "kernel", verdict: Severity::Unknown, message, repair: None };
+        let message = format!("cannot parse the kernel release {:?}", facts.kernel_release);
+        return Finding { check: "kernel", severity: Severity::Unknown, message, repair: None };
     };
     let (min_major, min_minor) = MIN_KERNEL;
     if (major, minor) < MIN_KERNEL {
-        let message = format!("Linux {} is too old: {min_major}.{min_minor} or later is needed", facts.kernel);
-        let repair = match facts.family {
+        let message = format!("Linux {} is too old: {min_major}.{min_minor} or later is needed", facts.kernel_release);
+        let repair = match facts.distro_family {
             DistroFamily::Debian => "apt-get install linux-image-amd64 && reboot",
             DistroFamily::Rpm => "dnf upgrade kernel && reboot",
             DistroFamily::Other => "install a newer kernel and boot it",
@@ -140,17 +140,17 @@ fn check_kernel(facts: &Facts) -> Finding {
         return Finding::with_repair(Severity::Problem, "kernel", message, repair);
     }
     if (major, minor) < MIN_KERNEL_FOR_ISOLATION {
-        let message = format!("Linux {}: exec, java and container tasks need 5.12 or later", facts.kernel);
+        let message = format!("Linux {}: exec, java and container tasks need 5.12 or later", facts.kernel_release);
         return Finding::with_repair(Severity::Advice, "kernel", message, "install a newer kernel and boot it");
     }
-    Finding::passed("kernel", format!("Linux {}", facts.kernel))
+    Finding::passed("kernel", format!("Linux {}", facts.kernel_release))
 }
 
 fn check_cgroups(facts: &Facts) -> Finding {
     let Cgroups { version, controllers } = &facts.cgroups;
     let missing: Vec<&str> =
         CONTROLLERS.into_iter().filter(|name| !controllers.iter().any(|available| available == name)).collect();
-    let boot_parameter_repair = match facts.family {
+    let boot_parameter_repair = match facts.distro_family {
         DistroFamily::Rpm => "grubby --update-kernel=ALL --args='cgroup_enable=memory' && reboot",
         _ => "add cgroup_enable=memory to GRUB_CMDLINE_LINUX in /etc/default/grub, then update-grub && reboot",
     };
@@ -206,7 +206,7 @@ fn check_systemd(facts: &Facts) -> Finding {
     }
     let message =
         format!("process 1 is {:?}: the agent supervises tasks directly, in its own cgroups", facts.init_process);
-    Finding { check: "systemd", verdict: Severity::Passed, message, repair: None }
+    Finding { check: "systemd", severity: Severity::Passed, message, repair: None }
 }
 
 fn check_dbus(facts: &Facts) -> Option<Finding> {
@@ -215,7 +215,7 @@ fn check_dbus(facts: &Facts) -> Option<Finding> {
         Err(reason) => {
             let message = format!("the system bus does not respond ({reason}): tasks cannot run as systemd units");
             let start = "systemctl enable --now dbus.socket";
-            let repair = format!("{} && {start}", install_command(facts.family, "dbus", "dbus-broker"));
+            let repair = format!("{} && {start}", install_command(facts.distro_family, "dbus", "dbus-broker"));
             Finding::with_repair(Severity::Problem, "dbus", message, repair)
         }
     })
@@ -238,16 +238,16 @@ fn check_cni_plugins(facts: &Facts) -> Finding {
             "modprobe bridge && echo bridge >/etc/modules-load.d/bridge.conf",
         );
     }
-    if facts.missing_plugins.is_empty() {
+    if facts.missing_cni_plugins.is_empty() {
         return Finding::passed("cni", "bridge support and the CNI plugins are available");
     }
-    let dirs: Vec<String> = facts.plugin_dirs.iter().map(|directory| directory.display().to_string()).collect();
+    let dirs: Vec<String> = facts.cni_plugin_dirs.iter().map(|directory| directory.display().to_string()).collect();
     let message = format!(
         "CNI plugins are missing ({}; searched {}): groups cannot use network mode \"bridge\"",
-        facts.missing_plugins.join(", "),
+        facts.missing_cni_plugins.join(", "),
         dirs.join(":")
     );
-    let repair = install_command(facts.family, "containernetworking-plugins", "containernetworking-plugins");
+    let repair = install_command(facts.distro_family, "containernetworking-plugins", "containernetworking-plugins");
     Finding::with_repair(Severity::Advice, "cni", message, repair)
 }
 
@@ -267,7 +267,7 @@ fn check_iptables(facts: &Facts) -> Finding {
         Some(Err(_)) => needs_root("iptables", "only root can list the rules"),
         None => {
             let message = "iptables is missing: ports cannot be mapped in network mode \"bridge\"";
-            let repair = install_command(facts.family, "iptables", "iptables-nft");
+            let repair = install_command(facts.distro_family, "iptables", "iptables-nft");
             Finding::with_repair(Severity::Advice, "iptables", message, repair)
         }
     }
@@ -281,7 +281,7 @@ fn check_time_sync(facts: &Facts) -> Finding {
     match facts.clock_synchronized {
         Some(true) => Finding::passed("time", "the system clock is synchronised (NTP)"),
         Some(false) => {
-            let repair = match facts.family {
+            let repair = match facts.distro_family {
                 DistroFamily::Debian => "apt-get install systemd-timesyncd && timedatectl set-ntp true",
                 DistroFamily::Rpm => "dnf install chrony && systemctl enable --now chronyd",
                 DistroFamily::Other => "timedatectl set-ntp true",
@@ -294,7 +294,7 @@ fn check_time_sync(facts: &Facts) -> Finding {
             Severity::Advice,
             "time",
             "cannot determine whether the system clock is synchronised (NTP)",
-            install_command(facts.family, "systemd-timesyncd", "chrony"),
+            install_command(facts.distro_family, "systemd-timesyncd", "chrony"),
         ),
     }
 }
@@ -340,7 +340,7 @@ fn configuration_warnings(facts: &Facts) -> Vec<Finding> {
     let Configuration::Valid { warnings, .. } = &facts.configuration else { return Vec::new() };
     let finding = |text: &String| Finding {
         check: "configuration",
-        verdict: Severity::Advice,
+        severity: Severity::Advice,
         message: text.clone(),
         repair: None,
     };
@@ -416,13 +416,14 @@ fn check_executor(search_paths: &[PathBuf]) -> Option<Finding> {
 
 fn check_open_files(limit: OpenFileLimit) -> Finding {
     let OpenFileLimit { soft, is_agent_limit } = limit;
-    let subject = if is_agent_limit { "the agent" } else { "a process started from this shell" };
+    let process_description = if is_agent_limit { "the agent" } else { "a process started from this shell" };
     if soft >= LOW_FILE_LIMIT || !is_agent_limit {
         // An agent raises its own limit.
-        return Finding::passed("files", format!("{subject} may open {soft} files"));
+        return Finding::passed("files", format!("{process_description} may open {soft} files"));
     }
-    let message =
-        format!("{subject} may open only {soft} files, which is enough for just a few hundred tasks and connections");
+    let message = format!(
+        "{process_description} may open only {soft} files, which is enough for just a few hundred tasks and connections"
+    );
     Finding::with_repair(
         Severity::Advice,
         "files",

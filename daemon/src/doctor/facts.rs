@@ -7,11 +7,11 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// The distribution.
-    pub family: DistroFamily,
+    pub distro_family: DistroFamily,
     /// Whether the doctor runs as root. Other users cannot inspect everything.
     pub is_root: bool,
     /// The kernel's release, `6.1.0-18-amd64`.
-    pub kernel: String,
+    pub kernel_release: String,
     /// Whether overlayfs is available.
     pub has_overlay: bool,
     /// Whether system calls can be filtered.
@@ -25,9 +25,9 @@ pub struct Facts {
     /// Whether the system bus responds; `None` if the host is not expected to have one.
     pub system_bus: Option<Result<(), String>>,
     /// The CNI plugins that are missing.
-    pub missing_plugins: Vec<String>,
+    pub missing_cni_plugins: Vec<String>,
     /// The directories searched for plugins.
-    pub plugin_dirs: Vec<PathBuf>,
+    pub cni_plugin_dirs: Vec<PathBuf>,
     /// The iptables version, or the reason that it does not work.
     pub iptables: Option<Result<String, String>>,
     /// The kernel modules that the rules of the bridge need and iptables cannot load.

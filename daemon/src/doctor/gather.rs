@@ -16,7 +16,7 @@ use nomadd_runtime::Runtime;
 
 use crate::agent::require_role;
 use crate::doctor::facts::{Configuration, Facts};
-use crate::network::Security;
+use crate::network::TransportSecurity;
 use crate::{config_check, interfaces};
 
 /// The configuration to assume if there is none: the packages' ports and directories.
@@ -26,19 +26,19 @@ const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\
 pub fn collect_facts(files: &[PathBuf]) -> Facts {
     let (config, configuration) = load_config(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
-    let plugin_dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
+    let cni_plugin_dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
     let mut facts = Facts {
-        family: host::distro_family(),
+        distro_family: host::distro_family(),
         is_root: rustix::process::geteuid().is_root(),
-        kernel: host::kernel_release(),
+        kernel_release: host::kernel_release(),
         has_overlay: host::has_overlay(),
         has_seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
         has_bridge: nomadd_network::fingerprint::supports_bridges(),
         cgroups: host::cgroups(),
         init_process: host::init_process_name(),
         system_bus: host::probe_system_bus(),
-        missing_plugins: host::missing_plugins(&plugin_dirs),
-        plugin_dirs,
+        missing_cni_plugins: host::missing_cni_plugins(&cni_plugin_dirs),
+        cni_plugin_dirs,
         iptables: host::iptables_version(),
         missing_modules: netfilter::missing_modules(),
         firewalld: network
@@ -101,7 +101,7 @@ fn load_config(files: &[PathBuf]) -> (Option<Config>, Configuration) {
         Err(problems) => return (fallback(), Configuration::Invalid(problems)),
     };
     let configuration =
-        match Security::new(&config, &Runtime::real(1)).map_err(|error| nomadd_text::error_chain(&*error)) {
+        match TransportSecurity::new(&config, &Runtime::real(1)).map_err(|error| nomadd_text::error_chain(&*error)) {
             Ok(_) => Configuration::Valid { paths: files.to_vec(), warnings },
             Err(problem) if rustix::process::geteuid().is_root() => Configuration::Invalid(problem),
             // Private keys are usually readable only by root.

@@ -35,8 +35,8 @@ enum Colour {
     Off,
 }
 
-fn label_and_colour(verdict: Severity) -> (&'static str, &'static str) {
-    match verdict {
+fn label_and_colour(severity: Severity) -> (&'static str, &'static str) {
+    match severity {
         Severity::Passed => ("ok", "32"),
         Severity::Advice => ("advice", "33"),
         Severity::Unknown => ("unknown", "35"),
@@ -46,16 +46,16 @@ fn label_and_colour(verdict: Severity) -> (&'static str, &'static str) {
 
 fn render_text(findings: &[Finding], colour: Colour) -> String {
     let mut text = String::new();
-    for Finding { check, verdict, message, repair } in findings {
-        let (verdict_label, colour_code) = label_and_colour(*verdict);
-        let padded = format!("{verdict_label:<8}");
+    for Finding { check, severity, message, repair } in findings {
+        let (severity_label, colour_code) = label_and_colour(*severity);
+        let padded = format!("{severity_label:<8}");
         let label = if colour == Colour::On { format!("\u{1b}[{colour_code}m{padded}\u{1b}[0m") } else { padded };
         text.push_str(&format!("{label} {check:<14} {message}\n"));
         if let Some(repair) = repair {
             text.push_str(&format!("{:<8} {:<14} repair: {repair}\n", "", ""));
         }
     }
-    let count = |target: Severity| findings.iter().filter(|finding| finding.verdict == target).count();
+    let count = |target: Severity| findings.iter().filter(|finding| finding.severity == target).count();
     let plural = |count: usize, singular: &str, plural_form: &str| {
         format!("{count} {}", if count == 1 { singular } else { plural_form })
     };
@@ -69,7 +69,7 @@ fn render_text(findings: &[Finding], colour: Colour) -> String {
 }
 
 fn render_json(findings: &[Finding]) -> serde_json::Value {
-    let to_json = |Finding { check, verdict, message, repair }: &Finding| json!({ "Check": check, "Verdict": label_and_colour(*verdict).0, "Message": message, "Repair": repair });
+    let to_json = |Finding { check, severity, message, repair }: &Finding| json!({ "Check": check, "Verdict": label_and_colour(*severity).0, "Message": message, "Repair": repair });
     json!({ "ExitCode": exit_code(findings), "Findings": findings.iter().map(to_json).collect::<Vec<_>>() })
 }
 
@@ -78,9 +78,9 @@ mod tests {
     use super::*;
 
     fn findings() -> Vec<Finding> {
-        let finding = |check, verdict, message: &str, repair: Option<&str>| Finding {
+        let finding = |check, severity, message: &str, repair: Option<&str>| Finding {
             check,
-            verdict,
+            severity,
             message: message.to_owned(),
             repair: repair.map(str::to_owned),
         };

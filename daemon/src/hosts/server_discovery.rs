@@ -61,7 +61,7 @@ pub(super) async fn run(membership: Arc<Membership>, servers: ServerList, region
 /// advertised any at all.
 async fn query_members(membership: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
     let saved = membership.store.saved();
-    let mut addresses = join::resolve_addresses(&saved.configured, DEFAULT_PORT).await.unwrap_or_default();
+    let mut addresses = join::resolve_addresses(&saved.join_addresses, DEFAULT_PORT).await.unwrap_or_default();
     addresses.retain(|address| !rpc_addresses.contains(address));
     addresses.extend(saved.peers.iter().map(ToString::to_string));
     let responses = join_all(addresses.iter().take(MAX_MEMBERS_PER_QUERY).map(|address| locate(address))).await;

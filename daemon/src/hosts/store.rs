@@ -24,7 +24,8 @@ pub struct PersistedPool {
     /// The bound port.
     pub port: u16,
     /// The client's join addresses as written. Once they change, the rest may belong to another cluster and is dropped.
-    pub configured: Vec<String>,
+    #[serde(rename = "configured")]
+    pub join_addresses: Vec<String>,
     /// The credentials of a client. A server issues its own.
     pub credentials: Option<PoolCredentials>,
     /// Members to rejoin.
@@ -32,24 +33,24 @@ pub struct PersistedPool {
 }
 
 /// The file `hosts.json`, which only its owner can read.
-pub struct Store {
+pub struct MembershipStore {
     path: PathBuf,
     is_server: bool,
     saved: Mutex<PersistedPool>,
 }
 
-impl Store {
+impl MembershipStore {
     /// Loads the file. A missing or corrupt file is treated as a first start.
     pub fn open(config: &Config, dirs: &DataDirs) -> Self {
         let (client, is_server) = (&config.client, config.server.enabled);
-        let path = if is_server { &dirs.server } else { &dirs.state }.join("hosts.json");
-        let configured = [&client.servers[..], &client.join.start, &client.join.retry].concat();
+        let path = if is_server { &dirs.server } else { &dirs.client_state }.join("hosts.json");
+        let join_addresses = [&client.servers[..], &client.join.start, &client.join.retry].concat();
         let loaded = nomadd_fs::read_bytes(&path, MAX_STATE_FILE_BYTES)
             .ok()
             .and_then(|bytes| serde_json::from_slice::<PersistedPool>(&bytes).ok());
         let mut saved = loaded.unwrap_or_default();
-        if saved.configured != configured {
-            saved = PersistedPool { port: saved.port, configured, ..PersistedPool::default() };
+        if saved.join_addresses != join_addresses {
+            saved = PersistedPool { port: saved.port, join_addresses, ..PersistedPool::default() };
         }
         Self { path, is_server, saved: Mutex::new(saved) }
     }
@@ -76,7 +77,7 @@ impl Store {
         }
         saved.clone_into(&mut self.saved.lock().unwrap_or_else(PoisonError::into_inner));
         let path = self.path.clone();
-        if let Ok(Err(error)) = runtime.pool.run(move || write(&path, &saved)).await {
+        if let Ok(Err(error)) = runtime.blocking_pool.run(move || write(&path, &saved)).await {
             tracing::debug!(%error, path = %self.path.display(), "cannot save the members of the host pool");
         }
     }

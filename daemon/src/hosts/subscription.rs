@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use nomadd_client::Client;
-use nomadd_gossip::hosts::{Credentials, Probe, ProbeResult, ServerPush, WitnessReport};
+use nomadd_gossip::hosts::{NodeCredentials, Probe, ProbeResult, ServerPush, WitnessReport};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reachability, RpcError, encode};
 use nomadd_runtime::Backoff;
@@ -30,7 +30,7 @@ const MAX_ATTEMPTS: usize = 4;
 pub(super) struct Subscriber {
     pub client: Client,
     pub connection: Arc<dyn Connection>,
-    pub credentials: Credentials,
+    pub credentials: NodeCredentials,
     pub network: Network,
     pub membership: Arc<Membership>,
     /// Whether to use the credentials that the server pushes. False on an agent whose local server issues them.
@@ -45,14 +45,14 @@ impl Subscriber {
             self.membership.seeds.send_replace(saved.peers);
         }
         self.client.wait_until_registered().await;
-        let seeds = &self.membership.runtime.random;
-        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(seeds, 0.5);
+        let random = &self.membership.runtime.random;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(random, 0.5);
         loop {
             match self.serve().await {
                 Ok(()) => backoff.reset(),
                 Err(RpcError::Refused(reason)) => {
                     tracing::debug!(reason, "the server does not admit this node to the host pool");
-                    sleep(REFUSED_BACKOFF + seeds.jitter(REFUSED_BACKOFF / 2)).await;
+                    sleep(REFUSED_BACKOFF + random.jitter(REFUSED_BACKOFF / 2)).await;
                     continue;
                 }
                 Err(_) => {}
@@ -101,7 +101,7 @@ impl Subscriber {
             timeout_at(deadline, self.network.probe(address)).await.unwrap_or(Reachability::Unresponsive)
         };
         let mut attempts: FuturesUnordered<_> =
-            probe.attempts_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
+            probe.attempt_delays_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
         let mut result = None;
         while let Some(reachability) = attempts.next().await {
             match reachability {

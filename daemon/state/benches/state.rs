@@ -20,7 +20,7 @@ use nomadd_state::{
 
 const NODES: usize = 5_000;
 const JOBS: usize = 20;
-const BATCH: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// A small generator (splitmix64).
 struct Random(u64);
@@ -95,9 +95,9 @@ fn plan(
 ) -> (Plan, Vec<AllocationId>) {
     let job_id = job_name(job_number);
     let current = state.job("default", &job_id);
-    let mut ids = Vec::with_capacity(BATCH);
+    let mut ids = Vec::with_capacity(BATCH_SIZE);
     let prefix = random.next().to_le_bytes();
-    let placements = (0..BATCH)
+    let placements = (0..BATCH_SIZE)
         .map(|offset| {
             // As in the scheduler, the IDs of one evaluation share a prefix.
             let mut id = random.id();
@@ -181,13 +181,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut held_snapshot = state.clone();
     let mut all_ids = Vec::with_capacity(total);
     while placed < total {
-        let (plan, ids) = plan(&state, &mut random, &nodes, placed / BATCH % JOBS, placed);
+        let (plan, ids) = plan(&state, &mut random, &nodes, placed / BATCH_SIZE % JOBS, placed);
         let command = Command::PlanResults(PlanResults { plans: vec![plan], evaluations: Vec::new() });
         let (start, cpu_start) = (Instant::now(), cpu_seconds());
         let applied = state.apply(index, Time(2), command);
         let elapsed = start.elapsed().as_secs_f64();
         cpu_time += cpu_seconds() - cpu_start;
-        assert!(matches!(&applied.response, Response::Plans(results) if results[0].placed == BATCH as u64));
+        assert!(matches!(&applied.response, Response::Plans(results) if results[0].placed == BATCH_SIZE as u64));
         plan_seconds += elapsed;
         slowest = slowest.max(elapsed);
         // Drop the previous batch's snapshot and hold one of this batch.
@@ -199,14 +199,28 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     print_result(
         "state: allocations upserted by plan results",
         "allocations/s",
-        HIGHER,
+        HIGHER_IS_BETTER,
         placed as f64 / plan_seconds,
         Some(150_000),
         placed,
     );
-    print_result("state: the same per second of CPU", "allocations/s", HIGHER, placed as f64 / cpu_time, None, placed);
-    print_result("state: the same, slowest batch", "allocations/s", HIGHER, BATCH as f64 / slowest, None, placed);
-    for ids in all_ids.chunks(BATCH) {
+    print_result(
+        "state: the same per second of CPU",
+        "allocations/s",
+        HIGHER_IS_BETTER,
+        placed as f64 / cpu_time,
+        None,
+        placed,
+    );
+    print_result(
+        "state: the same, slowest batch",
+        "allocations/s",
+        HIGHER_IS_BETTER,
+        BATCH_SIZE as f64 / slowest,
+        None,
+        placed,
+    );
+    for ids in all_ids.chunks(BATCH_SIZE) {
         let encoded = running_update(ids).encode()?;
         let command = Command::decode(&encoded)?;
         let start = Instant::now();
@@ -218,25 +232,39 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     print_result(
         "state: updates of clients",
         "allocations/s",
-        HIGHER,
+        HIGHER_IS_BETTER,
         all_ids.len() as f64 / update_seconds,
         None,
         placed,
     );
     let bytes_per_allocation = (resident_bytes() - before) as f64 / placed as f64;
-    print_result("state: memory per running allocation", "bytes", LOWER, bytes_per_allocation, Some(1536), placed);
+    print_result(
+        "state: memory per running allocation",
+        "bytes",
+        LOWER_IS_BETTER,
+        bytes_per_allocation,
+        Some(1536),
+        placed,
+    );
     assert_eq!(held_snapshot.allocation_count(), placed);
 
     let start = Instant::now();
     let mut bytes = Vec::new();
     snapshot::write(&state, &mut bytes)?;
     let rate = placed as f64 / start.elapsed().as_secs_f64();
-    print_result("state: snapshot written", "allocations/s", HIGHER, rate, None, placed);
-    print_result("state: snapshot per allocation", "bytes", LOWER, bytes.len() as f64 / placed as f64, None, placed);
+    print_result("state: snapshot written", "allocations/s", HIGHER_IS_BETTER, rate, None, placed);
+    print_result(
+        "state: snapshot per allocation",
+        "bytes",
+        LOWER_IS_BETTER,
+        bytes.len() as f64 / placed as f64,
+        None,
+        placed,
+    );
     let start = Instant::now();
     let restored = snapshot::read(bytes.as_slice())?;
     let rate = placed as f64 / start.elapsed().as_secs_f64();
-    print_result("state: snapshot read", "allocations/s", HIGHER, rate, None, placed);
+    print_result("state: snapshot read", "allocations/s", HIGHER_IS_BETTER, rate, None, placed);
     assert!(restored == state, "the snapshot round-trips");
     drop((restored, bytes));
     let start = Instant::now();
@@ -244,13 +272,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for _ in 0..100_000 {
         cloned_node_count += std::hint::black_box(state.clone()).node_count();
     }
-    print_result("state: a snapshot taken", "ns", LOWER, start.elapsed().as_nanos() as f64 / 100_000.0, None, placed);
+    print_result(
+        "state: a snapshot taken",
+        "ns",
+        LOWER_IS_BETTER,
+        start.elapsed().as_nanos() as f64 / 100_000.0,
+        None,
+        placed,
+    );
     assert_eq!(cloned_node_count, NODES * 100_000);
     Ok(())
 }
 
-const LOWER: &str = "lower";
-const HIGHER: &str = "higher";
+const LOWER_IS_BETTER: &str = "lower";
+const HIGHER_IS_BETTER: &str = "higher";
 
 /// Prints one measurement, with its goal if it has one.
 fn print_result(name: &str, unit: &str, better: &str, value: f64, goal: Option<u32>, allocations: usize) {

@@ -31,7 +31,7 @@ mod versions;
 
 pub(crate) use allocations::is_live;
 pub use status::job_is_finished;
-pub(crate) use versions::pin;
+pub(crate) use versions::pin_job_version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -74,7 +74,7 @@ pub(crate) struct Applier<'a> {
     pub(crate) now: Time,
     pub(crate) touched_jobs: BTreeMap<NamespacedKey, JobChanges>,
     changed_tables: [bool; Table::ALL.len()],
-    changes: Vec<WatchKey>,
+    changed_keys: Vec<WatchKey>,
     events: Vec<Event>,
     node_updates: Vec<(NodeId, AllocationId)>,
     /// The kind of all events of this command, unless it depends on their subjects.
@@ -110,7 +110,7 @@ impl<'a> Applier<'a> {
             now,
             touched_jobs: BTreeMap::new(),
             changed_tables: [false; Table::ALL.len()],
-            changes: Vec::new(),
+            changed_keys: Vec::new(),
             events: Vec::new(),
             node_updates: Vec::new(),
             event_kind: None,
@@ -170,7 +170,7 @@ impl<'a> Applier<'a> {
             Command::RootKeyDelete(command) => self.root_key_delete(&command),
             Command::ClusterId(command) => self.cluster_id_set(command),
             Command::CommandSetRaise(command) => self.command_set_raise(&command),
-            Command::Rehearsal(command) => self.rehearsal(command),
+            Command::Rehearsal(command) => self.store_upgrade_test_note(command),
             Command::ServiceDelete(command) => self.service_delete(&command),
             Command::VariableSet(command) => self.variable_set(command).unwrap_or_else(Response::Refused),
             Command::VariableDelete(command) => self.variable_delete(command).unwrap_or_else(Response::Refused),
@@ -180,7 +180,7 @@ impl<'a> Applier<'a> {
             Command::VariableLockRelease(command) => {
                 self.variable_lock_release(command).unwrap_or_else(Response::Refused)
             }
-            Command::Reseal(command) => self.reseal(command).unwrap_or_else(Response::Refused),
+            Command::Reseal(command) => self.reencrypt(command).unwrap_or_else(Response::Refused),
             Command::CsiVolumeUpsert(command) => self.csi_volume_upsert(command).unwrap_or_else(Response::Refused),
             Command::CsiVolumeDeleting(command) => self.csi_volume_deleting(&command).unwrap_or_else(Response::Refused),
             Command::CsiVolumeDeregister(command) => {
@@ -210,7 +210,7 @@ impl<'a> Applier<'a> {
         for table in Table::ALL {
             if self.changed_tables[table as usize] {
                 self.state.table_indexes[table as usize] = self.index;
-                self.changes.push(WatchKey::Table(table));
+                self.changed_keys.push(WatchKey::Table(table));
             }
         }
         let state = &*self.state;
@@ -219,7 +219,7 @@ impl<'a> Applier<'a> {
             .for_each(|event| event.payload = event.payload.take().or_else(|| event_payload(state, event)));
         self.node_updates.sort_unstable();
         self.node_updates.dedup();
-        ApplyResult { response, changes: self.changes, events: self.events, node_updates: self.node_updates }
+        ApplyResult { response, changes: self.changed_keys, events: self.events, node_updates: self.node_updates }
     }
 
     /// Recomputes the statuses of touched jobs, unblocks the jobs that depend on them, and drops each job record
@@ -263,7 +263,7 @@ impl<'a> Applier<'a> {
     pub(crate) fn reserve(&mut self, allocations: usize) {
         self.events.reserve(allocations);
         self.node_updates.reserve(allocations);
-        self.changes.reserve(2 * allocations);
+        self.changed_keys.reserve(2 * allocations);
     }
     pub(crate) fn ok(&self) -> Response {
         Response::Ok { index: self.index }
@@ -272,7 +272,7 @@ impl<'a> Applier<'a> {
         self.changed_tables[table as usize] = true;
     }
     pub(crate) fn mark_key_changed(&mut self, key: WatchKey) {
-        self.changes.push(key);
+        self.changed_keys.push(key);
     }
     pub(crate) fn emit_event(&mut self, kind: EventKind, subject: Subject) {
         let kind = self.event_kind.unwrap_or(kind);

@@ -40,7 +40,7 @@ api_struct! {
         pub read_only: bool = "ReadOnly",
         /// Whether the plugin's controller attaches and detaches volumes.
         pub controller_publish: bool = "ControllerPublish",
-        pub state: ClaimPhase = "State",
+        pub phase: ClaimPhase = "State",
         /// Why the last step of the release failed.
         pub error: SharedStr = "Error",
         pub create_index: u64 = "CreateIndex",
@@ -138,7 +138,7 @@ impl State {
         // A detach removes the volume from the whole node, so only the node's last claim triggers it.
         let other_claims =
             || volume.claims.iter().filter(|other| other.node_id == claim.node_id && other.alloc_id != claim.alloc_id);
-        match claim.state {
+        match claim.phase {
             ClaimPhase::NodeDetached if claim.controller_publish && other_claims().next().is_none() => {
                 ReleaseAction::DetachController
             }

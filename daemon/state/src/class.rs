@@ -9,8 +9,8 @@ pub fn computed_class(node: &Node) -> String {
     hash.write_str(&node.node_class);
     hash.write_str(&node.node_pool);
     for map in [&node.attributes, &node.meta] {
-        let shared = map.iter().filter(|(key, _)| !key.starts_with("unique."));
-        for (key, value) in shared {
+        let non_unique = map.iter().filter(|(key, _)| !key.starts_with("unique."));
+        for (key, value) in non_unique {
             hash.write_str(key);
             hash.write_str(value);
         }

@@ -17,7 +17,7 @@ use crate::table::services::ServiceKey;
 use crate::watch::{Table, WatchKey};
 
 /// The tables that a token's permissions are derived from.
-const GRANT_TABLES: [Table; 3] = [Table::AclTokens, Table::AclRoles, Table::AclPolicies];
+const PERMISSION_TABLES: [Table; 3] = [Table::AclTokens, Table::AclRoles, Table::AclPolicies];
 
 impl WatchKey {
     /// The keys of which at least one changes whenever the value of a data key does.
@@ -34,7 +34,7 @@ impl WatchKey {
             DataKey::Variables { .. } => vec![Self::Table(Table::Variables)],
             DataKey::Kv { key } => vec![Self::Kv(key.clone())],
             DataKey::KvTree { .. } => vec![Self::Table(Table::Kv)],
-            DataKey::Token { .. } => GRANT_TABLES.map(Self::Table).into(),
+            DataKey::Token { .. } => PERMISSION_TABLES.map(Self::Table).into(),
             DataKey::Workload { allocation, .. } => {
                 vec![Self::Table(Table::AclPolicies), Self::Allocation(*allocation)]
             }
@@ -59,7 +59,9 @@ impl State {
             DataKey::Variables { .. } => self.table_index(Table::Variables),
             DataKey::Kv { key } => self.kv(key).map_or(self.table_index(Table::Kv), |entry| entry.modify_index),
             DataKey::KvTree { .. } => self.table_index(Table::Kv),
-            DataKey::Token { .. } => GRANT_TABLES.into_iter().map(|table| self.table_index(table)).fold(0, u64::max),
+            DataKey::Token { .. } => {
+                PERMISSION_TABLES.into_iter().map(|table| self.table_index(table)).fold(0, u64::max)
+            }
             DataKey::Workload { allocation, .. } => self
                 .allocation(*allocation)
                 .map_or(self.table_index(Table::Allocations), |allocation| allocation.modify_index)

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use nomadd_model::{Dependency, DependencyState, DependencyStatus, Job, SharedStr};
 
-pub(crate) use graph::edges;
+pub(crate) use graph::dependency_edges;
 use progress::{Progress, Verdict};
 
 use crate::state::State;
@@ -44,7 +44,7 @@ pub fn has_dependencies(job: &Job) -> bool {
 }
 
 /// Evaluates dependencies, and reads the allocations of each job only once.
-pub(crate) struct Evaluator<'a> {
+pub(crate) struct DependencyEvaluator<'a> {
     state: &'a State,
     /// The counts of placed, running, healthy and complete instances, by namespace and job, then by group.
     progress: BTreeMap<(SharedStr, SharedStr), BTreeMap<SharedStr, Progress>>,
@@ -53,11 +53,11 @@ pub(crate) struct Evaluator<'a> {
 impl State {
     /// The state of every dependency of a job.
     pub fn dependency_gates(&self, job: &Job) -> DependencyGates {
-        Evaluator::new(self).dependency_gates(job)
+        DependencyEvaluator::new(self).dependency_gates(job)
     }
 }
 
-impl<'a> Evaluator<'a> {
+impl<'a> DependencyEvaluator<'a> {
     pub(crate) const fn new(state: &'a State) -> Self {
         Self { state, progress: BTreeMap::new() }
     }

@@ -5,6 +5,7 @@
 //! `scheduler` and `server` read clones of `State`.
 
 mod apply;
+mod ciphertext;
 mod claim;
 pub mod class;
 pub mod command;
@@ -17,7 +18,6 @@ mod ports;
 pub mod reschedule;
 mod response;
 mod root_key;
-mod sealed;
 pub mod snapshot;
 mod state;
 mod table;
@@ -27,6 +27,7 @@ mod view;
 mod watch;
 
 pub use apply::job_is_finished;
+pub use ciphertext::Ciphertext;
 pub use claim::{ClaimPhase, FENCE_GRACE, ReleaseAction, StoredClaim};
 pub use command::*;
 pub use data::catalog_node;
@@ -36,7 +37,6 @@ pub use key::NamespacedKey;
 pub use ports::PortRanges;
 pub use response::{ApplyResult, ChildOutcome, Refused, Response};
 pub use root_key::{RootKey, WrappedRootKey};
-pub use sealed::Ciphertext;
 pub use state::State;
 pub use table::children::is_parent;
 pub use table::csi::StoredCsiVolume;
@@ -45,5 +45,5 @@ pub use table::kv::StoredKv;
 pub use table::nodes::{NodeChange, NodeRecord, NodeTable};
 pub use table::services::ServiceKey;
 pub use table::variables::StoredVariable;
-pub use usage::{Capacity, DeviceKey, FitError, NodeUsage, ResourceFootprint, UsedPort};
+pub use usage::{Capacity, ComparableResources, DeviceKey, FitError, NodeUsage, UsedPort};
 pub use watch::{Table, WatchKey};

@@ -65,13 +65,13 @@ mod tests {
     fn killed_batch_task_counts_as_complete_only_if_the_job_caused_the_kill() {
         let event = |kind| TaskEvent::new(kind, Time(1));
         let killing = |reason: &str| event(TaskEventKind::Killing).with_detail(detail::KILL_REASON, reason);
-        for (before, expected) in [
+        for (earlier_events, expected) in [
             (vec![killing("")], false),
             (vec![killing("the host shuts down"), killing("")], false),
             (vec![killing("allocation exceeded max_run_duration")], true),
             (vec![event(TaskEventKind::MainDead), killing("")], true),
         ] {
-            let events = before.into_iter().chain([event(TaskEventKind::Killed)]).collect();
+            let events = earlier_events.into_iter().chain([event(TaskEventKind::Killed)]).collect();
             let task_states = [("t".into(), TaskState { events, ..TaskState::default() })].into();
             let allocation = Allocation { client_status: ClientStatus::Complete, task_states, ..Allocation::default() };
             assert_eq!(has_completed(&allocation), expected, "{:?}", allocation.task_states);

@@ -31,7 +31,7 @@ api_struct! {
     /// The first frame. `index_offset` is how far state indexes are ahead of Raft log indexes, `rehearsal_note` is a
     /// string that only upgrade tests write, and `second_set_index` is the index at which command set 2 was enabled.
     pub struct Header {
-        pub kind: SharedStr = "Kind",
+        pub marker: SharedStr = "Kind",
         pub index: u64 = "Index",
         pub index_offset: u64 = "Ahead",
         pub table_indexes: BTreeMap<SharedStr, u64> = "TableIndexes",
@@ -90,8 +90,8 @@ api_struct! {
     /// says that it holds no resources although it is not terminal.
     pub struct StoredAllocation {
         pub allocation: Allocation = "Allocation",
-        pub resources: u64 = "Resources",
-        pub metrics: u64 = "Metrics",
+        pub resources_position: u64 = "Resources",
+        pub metrics_position: u64 = "Metrics",
         pub released: bool = "Released",
     }
 }

@@ -54,7 +54,7 @@ pub struct State {
     pub(crate) allocations_by_deployment: OrdSet<(DeploymentId, AllocationId)>,
     /// Non-terminal allocations that hold no resources, because these were reassigned to a successor or were released
     /// while the allocation was terminal.
-    pub(crate) released: OrdSet<AllocationId>,
+    pub(crate) released_allocations: OrdSet<AllocationId>,
     pub(crate) evaluations: OrdMap<EvaluationId, Arc<Evaluation>>,
     pub(crate) evaluations_by_job: OrdSet<(u64, EvaluationId)>,
     pub(crate) deployments: OrdMap<DeploymentId, Arc<Deployment>>,
@@ -101,7 +101,7 @@ impl State {
             allocations_by_node: OrdMap::new(),
             allocations_by_evaluation: OrdSet::new(),
             allocations_by_deployment: OrdSet::new(),
-            released: OrdSet::new(),
+            released_allocations: OrdSet::new(),
             evaluations: OrdMap::new(),
             evaluations_by_job: OrdSet::new(),
             deployments: OrdMap::new(),
@@ -132,7 +132,7 @@ impl State {
 
     /// Adds a job's current version to the indexes that are derived from it.
     pub(crate) fn index_job(&mut self, job: &Job) {
-        self.dependents.extend(crate::dependency::edges(job));
+        self.dependents.extend(crate::dependency::dependency_edges(job));
         self.dispatch_tokens.extend(dispatch_token_key(job));
     }
 

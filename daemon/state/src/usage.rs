@@ -16,7 +16,7 @@ pub type DeviceKey = (String, String, String);
 
 /// The resources that one allocation holds: CPU in MHz, memory and disk in MB, and exclusive cores, ports and devices.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ResourceFootprint {
+pub struct ComparableResources {
     /// MHz.
     pub cpu_shares: i64,
     /// MB that are guaranteed.
@@ -44,7 +44,7 @@ pub struct UsedPort {
     pub shared: bool,
 }
 
-impl ResourceFootprint {
+impl ComparableResources {
     /// Computes the footprint of allocated resources. Prestart, main and poststop tasks do not run at the same time, so
     /// only the largest phase counts. Sidecars always count.
     pub fn from_resources(resources: &AllocatedResources) -> Self {
@@ -67,7 +67,7 @@ impl ResourceFootprint {
             phase.0 = phase.0.saturating_add(task.cpu.cpu_shares.max(0));
             phase.1 = phase.1.saturating_add(task.memory.memory_mb.max(0));
             phase.2 = phase.2.saturating_add(maximum.max(0));
-            footprint.add_exclusive(task);
+            footprint.add_cores_ports_and_devices(task);
         }
         footprint.cpu_shares = prestart.0.max(main.0).max(poststop.0).saturating_add(sidecars.0);
         footprint.memory_mb = prestart.1.max(main.1).max(poststop.1).saturating_add(sidecars.1);
@@ -106,7 +106,7 @@ impl ResourceFootprint {
             && ports(a) == ports(b)
     }
 
-    fn add_exclusive(&mut self, task: &AllocatedTaskResources) {
+    fn add_cores_ports_and_devices(&mut self, task: &AllocatedTaskResources) {
         self.cores.extend(&task.cpu.reserved_cores);
         task.networks.iter().for_each(|network| self.add_network(network));
         for device in &task.devices {
@@ -264,7 +264,7 @@ fn subtract(counts: &mut Vec<(u16, u32)>, key: u16) {
 
 impl NodeUsage {
     /// Adds an allocation's footprint.
-    pub fn add(&mut self, footprint: &ResourceFootprint) {
+    pub fn add(&mut self, footprint: &ComparableResources) {
         self.allocations = self.allocations.saturating_add(1);
         self.cpu_shares = self.cpu_shares.saturating_add(footprint.cpu_shares);
         self.memory_mb = self.memory_mb.saturating_add(footprint.memory_mb);
@@ -284,7 +284,7 @@ impl NodeUsage {
     }
 
     /// Subtracts a footprint that was added before.
-    pub fn subtract(&mut self, footprint: &ResourceFootprint) {
+    pub fn subtract(&mut self, footprint: &ComparableResources) {
         self.allocations = self.allocations.saturating_sub(1);
         self.cpu_shares = self.cpu_shares.saturating_sub(footprint.cpu_shares);
         self.memory_mb = self.memory_mb.saturating_sub(footprint.memory_mb);
@@ -314,7 +314,7 @@ impl NodeUsage {
     }
 
     /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
-    pub fn check_fit(&self, capacity: &Capacity, extra: &ResourceFootprint) -> Result<(), FitError> {
+    pub fn check_fit(&self, capacity: &Capacity, extra: &ComparableResources) -> Result<(), FitError> {
         let has_duplicate = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
         let is_free = |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.cores, *core) == 0;
         if !extra.cores.iter().all(is_free) || has_duplicate(&extra.cores) {

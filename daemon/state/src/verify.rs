@@ -12,11 +12,11 @@ use imbl::OrdSet;
 use nomadd_model::{EvaluationStatus, NodeId};
 
 use crate::apply::is_live;
-use crate::dependency::edges;
+use crate::dependency::dependency_edges;
 use crate::state::State;
-use crate::table::acl::secret_key;
+use crate::table::acl::secret_index_key;
 use crate::table::children::{DispatchTokenKey, dispatch_token_key};
-use crate::usage::{NodeUsage, ResourceFootprint};
+use crate::usage::{ComparableResources, NodeUsage};
 
 impl State {
     /// Describes each inconsistency. Empty if the state is consistent.
@@ -28,7 +28,7 @@ impl State {
         self.verify_services(&mut problems);
         self.verify_variables(&mut problems);
         self.verify_volumes(&mut problems);
-        if self.acl.secrets != self.acl_tokens().map(|token| secret_key(token)).collect::<OrdSet<(_, _)>>() {
+        if self.acl.secrets != self.acl_tokens().map(|token| secret_index_key(token)).collect::<OrdSet<(_, _)>>() {
             problems.push("the index of ACL tokens by secret differs from the tokens".to_owned());
         }
         for entry in self.kv.values().filter(|entry| self.root_key(entry.value.key_id).is_none()) {
@@ -42,7 +42,7 @@ impl State {
         for allocation in self.allocations().filter(|allocation| self.holds_resources(allocation)) {
             sums.entry(allocation.node_id)
                 .or_default()
-                .add(&ResourceFootprint::from_resources(&allocation.allocated_resources));
+                .add(&ComparableResources::from_resources(&allocation.allocated_resources));
         }
         for (id, record) in &self.nodes {
             let sum = sums.remove(id).unwrap_or_default();
@@ -51,7 +51,7 @@ impl State {
                     .push(format!("node {id} records the usage {:?}, but its allocations hold {sum:?}", record.usage));
             }
         }
-        for id in &self.released {
+        for id in &self.released_allocations {
             if self.allocations.get(id).is_none_or(|allocation| allocation.client_status.is_terminal()) {
                 problems.push(format!("allocation {id} is marked as released, but is terminal or deleted"));
             }
@@ -78,16 +78,16 @@ impl State {
                 problems.push(format!("the job version of allocation {id} cannot be read"));
             }
         }
-        let deployed = self.allocations().filter(|allocation| allocation.deployment_id.is_some()).count();
-        for (name, rows, found, size) in [
+        let with_deployment = self.allocations().filter(|allocation| allocation.deployment_id.is_some()).count();
+        for (name, expected, found, size) in [
             ("job", self.allocations.len(), by_job, self.allocations_by_job.len()),
             ("node", self.allocations.len(), by_node, self.allocations_by_node.values().map(OrdSet::len).sum()),
             ("evaluation", self.allocations.len(), by_evaluation, self.allocations_by_evaluation.len()),
-            ("deployment", deployed, by_deployment, self.allocations_by_deployment.len()),
+            ("deployment", with_deployment, by_deployment, self.allocations_by_deployment.len()),
         ] {
-            if rows != found || rows != size {
+            if expected != found || expected != size {
                 problems.push(format!(
-                    "{rows} allocations, of which {found} are in the index by {name}, which has {size} entries"
+                    "{expected} allocations, of which {found} are in the index by {name}, which has {size} entries"
                 ));
             }
         }
@@ -103,10 +103,10 @@ impl State {
             let blocked =
                 evaluations.iter().filter(|evaluation| evaluation.status == EvaluationStatus::Blocked).count();
             let active = deployments.iter().filter(|deployment| deployment.status.is_active()).count();
-            let pinned: u32 = record.pins.values().map(|pin| pin.allocations).sum();
+            let referring_allocations: u32 = record.pins.values().map(|pin| pin.allocations).sum();
             for (label, count, recorded) in [
                 ("allocations", allocations.len(), record.allocations),
-                ("referring allocations", allocations.len(), pinned),
+                ("referring allocations", allocations.len(), referring_allocations),
                 ("live allocations", live, record.live_allocations),
                 ("evaluations", evaluations.len(), record.evaluations),
                 ("live evaluations", pending, record.live_evaluations),
@@ -125,7 +125,7 @@ impl State {
                 problems.push(format!("job {key} is not its newest version"));
             }
         }
-        if self.dependents != self.jobs().flat_map(|job| edges(job)).collect::<OrdSet<(_, _)>>() {
+        if self.dependents != self.jobs().flat_map(|job| dependency_edges(job)).collect::<OrdSet<(_, _)>>() {
             problems.push("the index of dependents differs from the jobs".to_owned());
         }
         if self.dispatch_tokens

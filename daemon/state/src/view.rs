@@ -32,7 +32,7 @@ impl StoredCsiVolume {
                 node_id: claim.node_id.to_string(),
                 job_id: claim.job_id.to_string(),
                 mode: if claim.read_only { "read" } else { "write" }.to_owned(),
-                step: claim.state.to_string(),
+                step: claim.phase.to_string(),
                 last_error: claim.error.to_string(),
             });
         }
@@ -73,7 +73,7 @@ impl State {
         let (id, holder, job) = (&volume.volume.id, claim.alloc_id.short(), &claim.job_id);
         let mut text = format!("CSI volume {id} is claimed by allocation {holder} of job {job:?} on node {name}");
         let is_reachable = node.is_some_and(|node| node.status == NodeStatus::Ready);
-        match claim.state {
+        match claim.phase {
             ClaimPhase::NodeDetached => text.push_str(", and the controller has yet to detach it"),
             _ if !self.is_claim_terminal(claim) => {}
             _ if is_reachable => text.push_str(", which has yet to unmount it"),

@@ -75,10 +75,10 @@ impl TestCluster {
         node.node_resources.disk.disk_mb = 1000;
         self.apply(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
     }
-    fn register(&mut self, count: i64) -> ApplyResult {
-        self.register_with(|job| job.task_groups[0].count = count)
+    fn register_job(&mut self, count: i64) -> ApplyResult {
+        self.register_job_with(|job| job.task_groups[0].count = count)
     }
-    fn register_with(&mut self, change: impl FnOnce(&mut Job)) -> ApplyResult {
+    fn register_job_with(&mut self, change: impl FnOnce(&mut Job)) -> ApplyResult {
         let group = TaskGroup {
             name: "web".into(),
             tasks: vec![Task { name: "server".into(), ..Task::default() }],
@@ -115,7 +115,7 @@ impl TestCluster {
             ..Plan::default()
         }
     }
-    fn commit(&mut self, plan: Plan) -> PlanResult {
+    fn commit_plan(&mut self, plan: Plan) -> PlanResult {
         let applied = self.apply(Command::PlanResults(PlanResults { plans: vec![plan], evaluations: vec![] }));
         match applied.response {
             Response::Plans(mut results) => results.remove(0),
@@ -123,7 +123,7 @@ impl TestCluster {
         }
     }
     fn place(&mut self, placements: &[(u8, i64)]) -> PlanResult {
-        self.commit(self.plan(placements))
+        self.commit_plan(self.plan(placements))
     }
     fn set_client_status(&mut self, id: u8, client_status: ClientStatus) {
         self.set_client_status_and_health(id, client_status, None);
@@ -185,11 +185,11 @@ fn commits_only_the_placements_that_fit() {
     let mut cluster = TestCluster::new();
     let other_node = NodeId([2; 16]);
     cluster.add_node(other_node);
-    cluster.register(3);
+    cluster.register_job(3);
     assert_eq!(cluster.place(&[(1, 600)]).refresh_index, 0);
     let mut plan = cluster.plan(&[(2, 500), (3, 100)]);
     plan.placements[0].placements[1].node_id = other_node;
-    let result = cluster.commit(plan);
+    let result = cluster.commit_plan(plan);
     assert_eq!((result.placed, &result.rejected_nodes, &result.rejected), (1, &vec![NODE], &vec![allocation_id(2)]));
     assert_eq!(result.refresh_index, cluster.index);
     assert_eq!(cluster.used_cpu(), 600);
@@ -199,7 +199,7 @@ fn commits_only_the_placements_that_fit() {
     let mut all_at_once_plan = cluster.plan(&[(4, 500), (5, 100)]);
     all_at_once_plan.all_at_once = true;
     all_at_once_plan.placements[0].placements[1].node_id = other_node;
-    assert_eq!(cluster.commit(all_at_once_plan).placed, 0);
+    assert_eq!(cluster.commit_plan(all_at_once_plan).placed, 0);
     assert!(cluster.state.allocation(allocation_id(5)).is_none());
 }
 
@@ -218,19 +218,19 @@ fn exclusive_resources_are_not_assigned_twice() {
         (resources(1, |_| {}), false),
     ] {
         let mut cluster = TestCluster::new();
-        cluster.register(2);
+        cluster.register_job(2);
         let mut plan = cluster.plan(&[(1, 1), (2, 1)]);
         for placement in &mut plan.placements[0].placements {
             placement.resources = Some(Arc::new(requested.clone()));
         }
-        assert_eq!(cluster.commit(plan).placed, if collides { 0 } else { 2 }, "{requested:?}");
+        assert_eq!(cluster.commit_plan(plan).placed, if collides { 0 } else { 2 }, "{requested:?}");
     }
 }
 
 #[test]
 fn a_negative_amount_adds_no_capacity() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     assert_eq!(cluster.place(&[(1, -5000), (2, 900)]).placed, 2);
     assert_eq!(cluster.place(&[(3, 200)]).placed, 0);
     assert_eq!(cluster.used_cpu(), 900);
@@ -239,16 +239,16 @@ fn a_negative_amount_adds_no_capacity() {
 #[test]
 fn stopped_allocation_holds_resources_until_terminal_or_replaced() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.place(&[(1, 800)]);
     cluster.set_client_status(1, ClientStatus::Running);
     let mut stop_plan = cluster.plan(&[]);
     stop_plan.stops = vec![stop(1)];
-    cluster.commit(stop_plan);
+    cluster.commit_plan(stop_plan);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 0, "the first one may still run");
     let mut successor_plan = cluster.plan(&[(9, 800)]);
     successor_plan.placements[0].placements[0].index = 1;
-    assert_eq!(cluster.commit(successor_plan).placed, 1, "a successor with the same name may use its capacity");
+    assert_eq!(cluster.commit_plan(successor_plan).placed, 1, "a successor with the same name may use its capacity");
     assert_eq!(cluster.used_cpu(), 800);
     cluster.set_client_status(1, ClientStatus::Complete);
     cluster.set_client_status(9, ClientStatus::Complete);
@@ -260,7 +260,7 @@ fn stopped_allocation_holds_resources_until_terminal_or_replaced() {
     let mut update = cluster.plan(&[(3, 900)]);
     update.stops = vec![stop(2)];
     update.placements[0].placements[0].previous = allocation_id(2);
-    assert_eq!(cluster.commit(update).placed, 1);
+    assert_eq!(cluster.commit_plan(update).placed, 1);
     assert_eq!(cluster.used_cpu(), 900);
     assert_eq!(cluster.stored_allocation(2).next_allocation, allocation_id(3));
     cluster.set_client_status(2, ClientStatus::Complete);
@@ -268,9 +268,9 @@ fn stopped_allocation_holds_resources_until_terminal_or_replaced() {
 }
 
 #[test]
-fn a_delayed_batch_is_ignored_after_a_newer_one() {
+fn a_delayed_batch_of_client_updates_is_ignored_after_a_newer_one() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     cluster.place(&[(1, 100), (2, 100)]);
     let mut report = |batches: &[(u64, u8, ClientStatus)]| {
         let update = |(sequence, id, client_status): &(u64, u8, ClientStatus)| AllocationClientUpdate {
@@ -316,7 +316,7 @@ fn a_delayed_batch_is_ignored_after_a_newer_one() {
 #[test]
 fn identical_client_descriptions_share_one_string() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     cluster.place(&[(1, 100), (2, 100)]);
     let report = |id| AllocationClientUpdate {
         id: allocation_id(id),
@@ -332,15 +332,15 @@ fn identical_client_descriptions_share_one_string() {
 #[test]
 fn rejects_stale_plans_entirely() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     let old = cluster.plan(&[(1, 10)]);
-    cluster.register(2);
-    let result = cluster.commit(old);
+    cluster.register_job(2);
+    let result = cluster.commit_plan(old);
     assert_eq!((result.placed, result.rejected.len(), result.refresh_index), (0, 1, cluster.index));
 
     let (first, second) = (cluster.plan(&[(1, 10)]), cluster.plan(&[(2, 10)]));
-    assert_eq!(cluster.commit(first).placed, 1);
-    assert_eq!(cluster.commit(second).placed, 0, "the second plan predates the first plan's placements");
+    assert_eq!(cluster.commit_plan(first).placed, 1);
+    assert_eq!(cluster.commit_plan(second).placed, 0, "the second plan predates the first plan's placements");
     cluster.apply(Command::JobDeregister(JobDeregister {
         namespace: "default".into(),
         id: "j".into(),
@@ -365,7 +365,7 @@ fn rejects_placements_on_down_ineligible_or_draining_nodes() {
     let deregister = Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] });
     for command in [eligibility, down, drain, deregister] {
         let mut cluster = TestCluster::new();
-        cluster.register(1);
+        cluster.register_job(1);
         cluster.apply(command.clone());
         assert_eq!(cluster.place(&[(1, 10)]).rejected_nodes, vec![NODE], "{command:?}");
     }
@@ -374,12 +374,12 @@ fn rejects_placements_on_down_ineligible_or_draining_nodes() {
 #[test]
 fn preemption_frees_capacity_for_the_preempting_allocation() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.place(&[(1, 800)]);
     let mut plan = cluster.plan(&[(2, 900)]);
     plan.placements[0].placements[0].preempted = vec![allocation_id(1)];
     plan.preemptions = vec![AllocationPreemption { id: allocation_id(1), by: allocation_id(2) }];
-    assert_eq!(cluster.commit(plan).placed, 1);
+    assert_eq!(cluster.commit_plan(plan).placed, 1);
     let evicted = cluster.stored_allocation(1);
     assert_eq!(evicted.desired_status, DesiredStatus::Evict);
     assert_eq!(evicted.desired_description, format!("Preempted by alloc ID {}", allocation_id(2)).as_str());
@@ -390,14 +390,14 @@ fn preemption_frees_capacity_for_the_preempting_allocation() {
 #[test]
 fn skips_preemptions_if_the_job_was_purged_before_commit() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.place(&[(1, 800)]);
     let mut plan = cluster.plan(&[(2, 900)]);
     plan.placements[0].placements[0].preempted = vec![allocation_id(1)];
     plan.preemptions = vec![AllocationPreemption { id: allocation_id(1), by: allocation_id(2) }];
     let (namespace, id) = ("default".into(), "j".into());
     cluster.apply(Command::JobDeregister(JobDeregister { namespace, id, purge: true, ..JobDeregister::default() }));
-    assert_eq!(cluster.commit(plan).placed, 0);
+    assert_eq!(cluster.commit_plan(plan).placed, 0);
     assert_eq!(cluster.stored_allocation(1).desired_status, DesiredStatus::Run);
 }
 
@@ -406,10 +406,10 @@ fn cancels_the_stop_when_the_successor_does_not_fit() {
     let mut cluster = TestCluster::new();
     let full_node = NodeId([2; 16]);
     cluster.add_node(full_node);
-    cluster.register(3);
+    cluster.register_job(3);
     let mut initial_plan = cluster.plan(&[(1, 800), (2, 900), (3, 100)]);
     initial_plan.placements[0].placements[1].node_id = full_node;
-    cluster.commit(initial_plan);
+    cluster.commit_plan(initial_plan);
 
     // 4 replaces 1 on a node that has since filled up; 5 depends on the resources of 1; 6 replaces 3 and fits.
     let mut update = cluster.plan(&[(4, 800), (5, 800), (6, 50)]);
@@ -418,14 +418,14 @@ fn cancels_the_stop_when_the_successor_does_not_fit() {
     update.placements[0].placements[0].previous = allocation_id(1);
     update.placements[0].placements[2].previous = allocation_id(3);
     let mut reduced = update.clone();
-    let result = cluster.commit(update);
+    let result = cluster.commit_plan(update);
     assert_eq!((result.placed, result.rejected_nodes.len()), (0, 2));
     assert_eq!(cluster.stored_allocation(1).desired_status, DesiredStatus::Run);
     assert_eq!(cluster.stored_allocation(3).desired_status, DesiredStatus::Run);
 
     reduced.placements[0].placements.remove(1);
     reduced.snapshot_index = cluster.index;
-    assert_eq!(cluster.commit(reduced).placed, 1);
+    assert_eq!(cluster.commit_plan(reduced).placed, 1);
     assert_eq!(cluster.stored_allocation(1).desired_status, DesiredStatus::Run);
     assert_eq!(cluster.stored_allocation(3).desired_status, DesiredStatus::Stop);
 
@@ -433,7 +433,7 @@ fn cancels_the_stop_when_the_successor_does_not_fit() {
     lost.stops = vec![AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(1) }];
     lost.placements[0].placements[0].node_id = full_node;
     lost.placements[0].placements[0].previous = allocation_id(1);
-    assert_eq!(cluster.commit(lost).placed, 0);
+    assert_eq!(cluster.commit_plan(lost).placed, 0);
     assert_eq!(
         cluster.stored_allocation(1).client_status,
         ClientStatus::Lost,
@@ -444,11 +444,11 @@ fn cancels_the_stop_when_the_successor_does_not_fit() {
 #[test]
 fn lost_allocation_does_not_regain_resources_on_reconnect() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.place(&[(1, 800)]);
     let mut plan = cluster.plan(&[]);
     plan.stops = vec![AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(1) }];
-    cluster.commit(plan);
+    cluster.commit_plan(plan);
     assert_eq!(cluster.used_cpu(), 0);
     cluster.place(&[(2, 900)]);
     cluster.set_client_status(1, ClientStatus::Running);
@@ -459,14 +459,14 @@ fn lost_allocation_does_not_regain_resources_on_reconnect() {
 #[test]
 fn repeated_disconnects_keep_alloc_states_bounded() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.place(&[(1, 100)]);
     for _ in 0..20 {
         for status in [ClientStatus::Running, ClientStatus::Unknown] {
             let mut plan = cluster.plan(&[]);
             let (desired_status, client_status) = (DesiredStatus::Run, Some(status));
             plan.stops = vec![AllocationStop { desired_status, client_status, ..stop(1) }];
-            cluster.commit(plan);
+            cluster.commit_plan(plan);
         }
     }
     let states = &cluster.stored_allocation(1).alloc_states;
@@ -506,7 +506,7 @@ fn decoding_ignores_unknown_fields_and_defaults_missing_ones() {
 #[test]
 fn events_use_the_command_kind_and_carry_the_resulting_object() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     let plans = PlanResults { plans: vec![cluster.plan(&[(1, 100)])], evaluations: vec![] };
     let applied = cluster.apply(Command::PlanResults(plans));
     let placed = applied.events.iter().find(|event| event.topic() == Topic::Allocation).unwrap();
@@ -527,7 +527,7 @@ fn events_use_the_command_kind_and_carry_the_resulting_object() {
 #[test]
 fn nodes_are_notified_of_server_changes_but_not_their_own_updates() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     let plan = cluster.plan(&[(2, 10), (1, 10)]);
     let placed = cluster.apply(Command::PlanResults(PlanResults { plans: vec![plan], evaluations: vec![] }));
     assert_eq!(placed.node_updates, [(NODE, allocation_id(1)), (NODE, allocation_id(2))]);

@@ -33,19 +33,20 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-fn scattered_id(number: u64) -> AllocationId {
+fn pseudo_random_id(number: u64) -> AllocationId {
     AllocationId(u128::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_be_bytes())
 }
 
 #[test]
-fn an_instance_with_tags_meta_and_a_check_stays_within_its_budget() {
+fn an_instance_with_tags_meta_and_a_check_stays_within_the_memory_limit() {
     let mut state = State::new();
     let node = Arc::new(Node { id: NodeId([1; 16]), status: NodeStatus::Ready, ..Node::default() });
     state.apply(1, Time(1), Command::NodeRegister(NodeRegister { node, ..Default::default() }));
     let task_groups = vec![TaskGroup { name: "g".into(), ..TaskGroup::default() }];
     let job = Arc::new(Job { id: "j".into(), namespace: "default".into(), task_groups, ..Job::default() });
     state.apply(2, Time(1), Command::JobRegister(JobRegister { job, ..Default::default() }));
-    let place = |index| Placement { id: scattered_id(index), node_id: NodeId([1; 16]), index, ..Placement::default() };
+    let place =
+        |index| Placement { id: pseudo_random_id(index), node_id: NodeId([1; 16]), index, ..Placement::default() };
     let placements = (0..INSTANCES).map(place).collect();
     let placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
     let plan =
@@ -58,7 +59,7 @@ fn an_instance_with_tags_meta_and_a_check_stays_within_its_budget() {
         let output = format!("TCP connect {address}:20000: Success").into();
         let meta = [("external-source".to_owned(), "nomad".to_owned())].into();
         let instance = ServiceInstance {
-            id: format!("_nomad-task-{}-group-g-{name}-http", scattered_id(number)).into(),
+            id: format!("_nomad-task-{}-group-g-{name}-http", pseudo_random_id(number)).into(),
             name: name.into(),
             address: address.into(),
             tags: vec!["production".into(), "traefik.enable=true".into()],
@@ -72,7 +73,7 @@ fn an_instance_with_tags_meta_and_a_check_stays_within_its_budget() {
             ..ServiceInstance::default()
         };
         let updates = vec![AllocationClientUpdate {
-            id: scattered_id(number),
+            id: pseudo_random_id(number),
             services: Some(vec![instance]),
             ..Default::default()
         }];

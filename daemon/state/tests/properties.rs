@@ -43,7 +43,7 @@ enum Operation {
     DeploymentStatus { deployment: u8, status: u8 },
     SetHealth { deployment: u8, allocation: u8, healthy: bool },
     DeleteDeployment { deployment: u8 },
-    Reconcile,
+    ReconcileSummaries,
 }
 
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         1 => (small_range.clone(), 0u8..24, any::<bool>())
             .prop_map(|(deployment, allocation, healthy)| Operation::SetHealth { deployment, allocation, healthy }),
         1 => small_range.prop_map(|deployment| Operation::DeleteDeployment { deployment }),
-        1 => Just(Operation::Reconcile),
+        1 => Just(Operation::ReconcileSummaries),
     ]
 }
 
@@ -340,7 +340,7 @@ fn to_command(state: &State, operation: &Operation) -> Command {
         Operation::DeleteDeployment { deployment } => {
             Command::DeploymentDelete(DeploymentDelete { ids: vec![deployment_id(deployment)] })
         }
-        Operation::Reconcile => Command::JobSummariesReconcile,
+        Operation::ReconcileSummaries => Command::JobSummariesReconcile,
     }
 }
 

@@ -17,7 +17,7 @@ use nomadd_executor::record::{Record, RecordError};
 use nomadd_executor::report::{ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, StartReport, loss_from_record};
 use nomadd_executor::{cgroup, process};
 use nomadd_model::Time;
-use nomadd_runtime::{Backoff, Clock, Pool};
+use nomadd_runtime::{Backoff, BlockingPool, Clock};
 use nomadd_text::without_errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -82,7 +82,7 @@ pub struct Connection {
     pub state_directory: PathBuf,
     pub parentage: Parentage,
     pub clock: Clock,
-    pub pool: Pool,
+    pub blocking_pool: BlockingPool,
 }
 
 impl Connection {
@@ -101,8 +101,8 @@ impl Connection {
                 record = self.reader.next() => match record {
                     Ok(Some(record)) if record.kind() == "exited" => break ExitReport::from_record(&record).ok(),
                     Ok(Some(record)) if record.kind() == "lost" => {
-                        if let Ok(loss) = loss_from_record(&record) {
-                            warnings.send_modify(|warnings| warnings.log_loss = loss);
+                        if let Ok(log_loss) = loss_from_record(&record) {
+                            warnings.send_modify(|warnings| warnings.log_loss = log_loss);
                         }
                     }
                     Ok(Some(record)) if record.kind() == STUCK_PROCESSES => {
@@ -150,9 +150,9 @@ impl Connection {
     /// the executor as dead.
     async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
-        let recorded = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
+        let recorded = self.blocking_pool.run(move || read_exit(&directory).ok().flatten()).await;
         let Some(exit_report) = recorded.ok().flatten() else {
-            return kill_without_executor(&self.pool, &self.clock, &self.start_report).await;
+            return kill_without_executor(&self.blocking_pool, &self.clock, &self.start_report).await;
         };
         let mut status = exit_status(exit_report);
         if status.finished_at == Time::default() {
@@ -231,8 +231,8 @@ pub fn read_record<T>(path: &Path, parse: impl Fn(&Record) -> Result<T, RecordEr
 }
 
 /// Kills the processes of a task whose executor died, waits for them, and returns the task's exit status.
-pub async fn kill_without_executor(pool: &Pool, clock: &Clock, report: &StartReport) -> ExitStatus {
-    kill_orphans(pool, report).await;
+pub async fn kill_without_executor(blocking_pool: &BlockingPool, clock: &Clock, report: &StartReport) -> ExitStatus {
+    kill_orphans(blocking_pool, report).await;
     ExitStatus {
         exit_code: 128 + libc::SIGKILL,
         signal: libc::SIGKILL,
@@ -244,12 +244,12 @@ pub async fn kill_without_executor(pool: &Pool, clock: &Clock, report: &StartRep
 
 /// Kills a dead executor's processes and waits until none remains. A process blocked in the kernel may resume writing
 /// when its disk responds, so the task must not restart before then.
-pub async fn kill_orphans(pool: &Pool, report: &StartReport) {
+pub async fn kill_orphans(blocking_pool: &BlockingPool, report: &StartReport) {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
     let mut next_warning = Instant::now() + WARNING_INTERVAL;
     loop {
         let start_report = report.clone();
-        let outcome = pool.run(move || kill_task(&start_report)).await.unwrap_or(KillOutcome::Signalled);
+        let outcome = blocking_pool.run(move || kill_task(&start_report)).await.unwrap_or(KillOutcome::Signalled);
         if outcome == KillOutcome::NoProcesses {
             break;
         }
@@ -265,7 +265,7 @@ pub async fn kill_orphans(pool: &Pool, report: &StartReport) {
         backoff.sleep().await;
     }
     let cgroups = report.cgroups.clone();
-    drop(pool.run(move || cgroup::remove(&cgroups)).await);
+    drop(blocking_pool.run(move || cgroup::remove(&cgroups)).await);
 }
 
 /// Kills a task's cgroups and its main process (unless the PID was reused) without its executor. Reports whether any

@@ -30,7 +30,7 @@ pub fn is_apparmor_profile_loaded(name: &str) -> bool {
 }
 
 /// Persists a task's private namespaces. Writes nothing if it uses the host's.
-pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
+pub(crate) fn persist_namespaces(spec: &ProcessSpec) -> io::Result<()> {
     let path = spec.state_directory.join(CONTAINER_FILE);
     if spec.container.is_none() && spec.mounts.is_empty() {
         return match fs::remove_file(path) {
@@ -51,7 +51,7 @@ pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
 /// Reads a running task's private namespaces and its working directory inside them. Returns `None` if it uses the
 /// host's.
 pub(crate) fn read_namespaces(
-    report: &StartReport,
+    start_report: &StartReport,
     state_directory: &Path,
 ) -> io::Result<Option<(ExecTarget, PathBuf)>> {
     let bytes = match fs::read(state_directory.join(CONTAINER_FILE)) {
@@ -62,7 +62,7 @@ pub(crate) fn read_namespaces(
     let record = Record::decode(&bytes).map_err(invalid_data)?;
     let container = ContainerSpec::from_record(&record).map_err(invalid_data)?;
     let directory = record.get_bytes("cwd").unwrap_or(b"/").to_vec();
-    let StartReport { pid, start_ticks, .. } = report;
+    let StartReport { pid, start_ticks, .. } = start_report;
     let target = ExecTarget { pid: *pid, start_ticks: *start_ticks, container: container.map(Box::new) };
     Ok(Some((target, OsString::from_vec(directory).into())))
 }

@@ -108,20 +108,20 @@ impl DirectSupervisor {
 
     async fn start_in_cgroups(&self, plan: CgroupPlan, spec: ProcessSpec) -> Result<Handle, StartError> {
         let (executor, host_info) = (self.executors.executor.clone(), self.executors.host_info());
-        let spawn = self.executors.pool.run(move || {
-            let frame = ExecutorManager::prepare_spec_frame(
+        let spawn = self.executors.blocking_pool.run(move || {
+            let spec_frame = ExecutorManager::prepare_spec_frame(
                 host_info,
                 executor_manager::TaskCgroups { plan, unit: None },
                 &spec,
             )?;
-            spawn_executor(&executor, &spec).map(|(pid, socket)| (pid, socket, frame, spec))
+            spawn_executor(&executor, &spec).map(|(pid, socket)| (pid, socket, spec_frame, spec))
         });
-        let (executor_pid, socket, frame, spec) = spawn.await.map_err(|_| StartError::ShuttingDown)??;
-        match self.executors.send_spec(socket, &frame, &spec, Parentage::Child).await {
+        let (executor_pid, socket, spec_frame, spec) = spawn.await.map_err(|_| StartError::ShuttingDown)??;
+        match self.executors.send_spec(socket, &spec_frame, &spec, Parentage::Child).await {
             Ok(Some(handle)) => Ok(handle),
             failure => {
-                let tasks = &self.executors.runtime.tasks;
-                tasks.spawn(TaskKind::Supervision, async move { connection::reap(executor_pid).await });
+                let async_tasks = &self.executors.runtime.tasks;
+                async_tasks.spawn(TaskKind::Supervision, async move { connection::reap(executor_pid).await });
                 Err(failure.err().unwrap_or_else(|| self.executors.unexpected_exit_error()))
             }
         }

@@ -12,11 +12,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 
-use nomadd_executor::SEALED_NAME;
+use nomadd_executor::READ_ONLY_REEXEC_ARGV0;
 use nomadd_executor::record::Record;
 use nomadd_executor::report::{Stage, StartFailure, StartReport};
 use nomadd_executor::spec::{Command, ExecSpec, ExecTarget, Terminal};
-use nomadd_runtime::{Pool, Runtime, TaskKind};
+use nomadd_runtime::{BlockingPool, Runtime, TaskKind};
 use tokio::net::unix::pipe;
 use tokio::sync::{oneshot, watch};
 
@@ -116,17 +116,17 @@ struct SpawnedHelper {
 
 /// Starts the command; resolves when it runs.
 pub(crate) async fn start(
-    helper: PathBuf,
+    helper_path: PathBuf,
     task: TargetTask,
     request: ExecRequest,
     runtime: &Runtime,
-    pool: &Pool,
+    blocking_pool: &BlockingPool,
 ) -> Result<ExecSession, ExecError> {
     let (session_tx, session_rx) = oneshot::channel();
-    let pool = pool.clone();
+    let blocking_pool = blocking_pool.clone();
     // This Tokio task always reaps the helper, even if the start is cancelled or the session is dropped.
     runtime.tasks.spawn(TaskKind::Request, async move {
-        let spawned = pool.run(move || spawn_helper(&helper, task, &request)).await;
+        let spawned = blocking_pool.run(move || spawn_helper(&helper_path, task, &request)).await;
         let SpawnedHelper { helper_pid, command_pid, streams } = match spawned.unwrap_or(Err(ExecError::ShuttingDown)) {
             Ok(spawned) => spawned,
             Err(error) => return drop(session_tx.send(Err(error))),
@@ -162,7 +162,7 @@ fn build_session(
 }
 
 /// The blocking part of a start: resolves the command, spawns the helper, and waits for its exec or its error.
-fn spawn_helper(helper: &Path, task: TargetTask, request: &ExecRequest) -> Result<SpawnedHelper, ExecError> {
+fn spawn_helper(helper_path: &Path, task: TargetTask, request: &ExecRequest) -> Result<SpawnedHelper, ExecError> {
     let ExecRequest { argv, terminal, env, working_directory, user } = request;
     let TargetTask { cgroups, start_report, state_directory } = task;
     let namespaces = container::read_namespaces(&start_report, &state_directory)
@@ -211,7 +211,7 @@ fn spawn_helper(helper: &Path, task: TargetTask, request: &ExecRequest) -> Resul
     // The task could stop the helper once it has joined, so the wait needs a timeout.
     agent_socket.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(start_error("control socket"))?;
     let helper_socket = OwnedFd::from(helper_socket);
-    let arguments = [if is_container { SEALED_NAME } else { "nomadd-executor" }, "exec"];
+    let arguments = [if is_container { READ_ONLY_REEXEC_ARGV0 } else { "nomadd-executor" }, "exec"];
     let (pid, streams) = match terminal {
         Some(TerminalSize { rows, columns }) => {
             let (master, slave) =
@@ -220,7 +220,7 @@ fn spawn_helper(helper: &Path, task: TargetTask, request: &ExecRequest) -> Resul
                 sys::chown_terminal(&slave, uid).map_err(start_error("terminal's owner"))?;
             }
             let descriptors = [Some(&slave), Some(&slave), Some(&slave), Some(&helper_socket)];
-            let pid = sys::spawn(helper, &arguments, &descriptors).map_err(start_error("helper"))?;
+            let pid = sys::spawn(helper_path, &arguments, &descriptors).map_err(start_error("helper"))?;
             (pid, CallerStreams::Terminal(master))
         }
         None => {
@@ -228,7 +228,7 @@ fn spawn_helper(helper: &Path, task: TargetTask, request: &ExecRequest) -> Resul
             let ((in_read, in_write), (out_read, out_write), (err_read, err_write)) = (pipe()?, pipe()?, pipe()?);
             let (stdin, stdout, stderr) = (in_read.into(), out_write.into(), err_write.into());
             let descriptors = [Some(&stdin), Some(&stdout), Some(&stderr), Some(&helper_socket)];
-            let pid = sys::spawn(helper, &arguments, &descriptors).map_err(start_error("helper"))?;
+            let pid = sys::spawn(helper_path, &arguments, &descriptors).map_err(start_error("helper"))?;
             (pid, CallerStreams::Pipes { stdin: in_write.into(), stdout: out_read.into(), stderr: err_read.into() })
         }
     };

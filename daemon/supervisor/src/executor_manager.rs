@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use nomadd_executor::report::{Stage, StartFailure, StartReport};
 use nomadd_executor::spec::{Cgroup, CgroupCreator, Command, JournalSpec, LogFiles, TaskSpec, UnitSpec};
-use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, SEALED_NAME, STATE_FILE, cgroup, process};
-use nomadd_runtime::{Backoff, Pool, Runtime, TaskKind};
+use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, READ_ONLY_REEXEC_ARGV0, STATE_FILE, cgroup, process};
+use nomadd_runtime::{Backoff, BlockingPool, Runtime, TaskKind};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -57,9 +57,9 @@ pub struct ExecutorManager {
     /// The clock, random source and async task registry.
     pub runtime: Runtime,
     /// Threads for blocking work. They are separate from the runtime's, so that starts do not wait for the scheduler.
-    pub pool: Pool,
+    pub blocking_pool: BlockingPool,
     /// Separate threads for exec sessions, so that one blocked on an unresponsive directory does not delay task starts.
-    exec_pool: Pool,
+    exec_pool: BlockingPool,
 }
 
 /// Host information that every executor receives.
@@ -99,8 +99,9 @@ impl ExecutorManager {
         }
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(SetupError::BootId)?;
         let (boot_id, rlimits) = (boot_id.trim().to_owned(), config.rlimits.clone());
-        let (pool, exec_pool) = (Pool::with_threads(START_THREADS), Pool::with_threads(EXEC_THREADS));
-        Ok(Self { executor, boot_id, journal: config.journal, rlimits, runtime, pool, exec_pool })
+        let (blocking_pool, exec_pool) =
+            (BlockingPool::with_threads(START_THREADS), BlockingPool::with_threads(EXEC_THREADS));
+        Ok(Self { executor, boot_id, journal: config.journal, rlimits, runtime, blocking_pool, exec_pool })
     }
 
     /// Adds the resource limits that the task did not set itself.
@@ -124,7 +125,7 @@ impl ExecutorManager {
         let user = user.filter(|user| sys::effective_uid() == 0 || user.uid != sys::effective_uid());
         let state_error = |source| StartError::State { directory: spec.state_directory.clone(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(&spec.state_directory).map_err(state_error)?;
-        container::persist(spec).map_err(state_error)?;
+        container::persist_namespaces(spec).map_err(state_error)?;
         let logs = if spec.log.disabled {
             None
         } else {
@@ -153,7 +154,7 @@ impl ExecutorManager {
                 oom_score_adj: spec.oom_score_adj,
                 umask: spec.umask,
                 rlimits: spec.rlimits.iter().map(|limit| (limit.resource, limit.soft, limit.hard)).collect(),
-                network_namespace: spec.network.clone(),
+                network_namespace: spec.network_namespace.clone(),
                 nice: spec.limits.nice,
             },
             container: spec.container.clone(),
@@ -204,7 +205,7 @@ impl ExecutorManager {
 
     /// Removes the cgroups that were created for a task that then did not start.
     pub async fn remove_planned_cgroups(&self, plan: CgroupPlan) {
-        drop(self.pool.run(move || cgroup::remove(&plan.cgroups)).await);
+        drop(self.blocking_pool.run(move || cgroup::remove(&plan.cgroups)).await);
     }
 
     /// Returns the error for an executor that exited without a response.
@@ -221,12 +222,12 @@ impl ExecutorManager {
         parentage: Parentage,
     ) -> Handle {
         let (requests, request_rx) = mpsc::channel(16);
-        let ((exit_tx, exit_rx), (conditions_tx, conditions_rx)) =
+        let ((exit_tx, exit_rx), (warnings_tx, warnings_rx)) =
             (watch::channel(None), watch::channel(TaskWarnings::default()));
-        let handle = self.new_handle(start_report.clone(), state_directory.clone(), requests, (exit_rx, conditions_rx));
-        let (clock, pool) = (self.runtime.clock.clone(), self.pool.clone());
-        let connection = Connection { reader, writer, start_report, state_directory, parentage, clock, pool };
-        self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(request_rx, exit_tx, conditions_tx));
+        let handle = self.new_handle(start_report.clone(), state_directory.clone(), requests, (exit_rx, warnings_rx));
+        let (clock, blocking_pool) = (self.runtime.clock.clone(), self.blocking_pool.clone());
+        let connection = Connection { reader, writer, start_report, state_directory, parentage, clock, blocking_pool };
+        self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(request_rx, exit_tx, warnings_tx));
         handle
     }
 
@@ -238,7 +239,7 @@ impl ExecutorManager {
         receivers: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskWarnings>),
     ) -> Handle {
         let (executor, runtime) = (self.executor.clone(), self.runtime.clone());
-        let pools = (self.pool.clone(), self.exec_pool.clone());
+        let pools = (self.blocking_pool.clone(), self.exec_pool.clone());
         Handle::new(ExecutorProcess::new(start_report, state_directory, requests, receivers, executor, runtime, pools))
     }
 
@@ -272,7 +273,7 @@ impl ExecutorManager {
             let start_report = connection::read_record(&path, StartReport::from_record).map_err(read_error(path))?;
             Ok(start_report.map_or(ProbeResult::NotStarted, ProbeResult::Unresponsive))
         };
-        self.pool.run(read_files).await.map_err(|_| AdoptError::ShuttingDown)?
+        self.blocking_pool.run(read_files).await.map_err(|_| AdoptError::ShuttingDown)?
     }
 
     /// Retries the probe while the files cannot be read, for example with too many open files. Such an error reveals
@@ -339,7 +340,8 @@ impl ExecutorManager {
     /// that it does not restart and the allocation's other tasks need not wait.
     async fn kill_orphans(&self, start_report: StartReport, state_directory: PathBuf) -> AdoptOutcome {
         let (exit_tx, mut exit_rx) = watch::channel(None);
-        let (pool, clock, orphan_report) = (self.pool.clone(), self.runtime.clock.clone(), start_report.clone());
+        let (pool, clock, orphan_report) =
+            (self.blocking_pool.clone(), self.runtime.clock.clone(), start_report.clone());
         self.runtime.tasks.spawn(TaskKind::Supervision, async move {
             let status = connection::kill_without_executor(&pool, &clock, &orphan_report).await;
             exit_tx.send_replace(Some(status));
@@ -363,7 +365,8 @@ impl ExecutorManager {
     /// remains.
     pub async fn stop_without_executor(&self, state_directory: &Path, signal: Option<i32>, kill_timeout: Duration) {
         let path = state_directory.join(STATE_FILE);
-        let read_result = self.pool.run(move || connection::read_record(&path, StartReport::from_record)).await;
+        let read_result =
+            self.blocking_pool.run(move || connection::read_record(&path, StartReport::from_record)).await;
         let Ok(Ok(Some(start_report))) = read_result else { return };
         if start_report.boot_id != self.boot_id {
             return;
@@ -377,7 +380,7 @@ impl ExecutorManager {
             }
         };
         drop(timeout(kill_timeout, exited).await);
-        connection::kill_orphans(&self.pool, &start_report).await;
+        connection::kill_orphans(&self.blocking_pool, &start_report).await;
     }
 
     /// Kills a task, through its executor if possible, because that also reaches processes without a cgroup.
@@ -385,7 +388,7 @@ impl ExecutorManager {
         match self.probe(state_directory).await {
             Ok(ProbeResult::Running(handle)) => handle.destroy().await,
             Ok(ProbeResult::Unresponsive(start_report)) if start_report.boot_id == self.boot_id => {
-                let kill = self.pool.run(move || {
+                let kill = self.blocking_pool.run(move || {
                     connection::kill_task(&start_report);
                     cgroup::remove(&start_report.cgroups);
                 });
@@ -398,7 +401,7 @@ impl ExecutorManager {
     /// Kills and removes these cgroups, and removes the state directory.
     pub async fn remove_task_state(&self, id: &TaskHandleId, cgroups: Vec<Cgroup>, state_directory: &Path) {
         let state_directory = state_directory.to_owned();
-        let removal = self.pool.run(move || {
+        let removal = self.blocking_pool.run(move || {
             if cgroups.iter().any(|cgroup| cgroup.directory.exists()) {
                 cgroup::kill(&cgroups);
                 cgroup::remove(&cgroups);
@@ -423,7 +426,7 @@ impl ExecutorManager {
 
 /// Returns the executor's `argv[0]`. For a container, the name makes it first re-execute itself from a read-only mount.
 pub fn executor_name(spec: &ProcessSpec) -> &'static str {
-    if spec.container.is_some() { SEALED_NAME } else { "nomadd-executor" }
+    if spec.container.is_some() { READ_ONLY_REEXEC_ARGV0 } else { "nomadd-executor" }
 }
 
 /// Creates an executor's connection. Returns the agent's non-blocking end and the executor's end.

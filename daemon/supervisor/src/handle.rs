@@ -11,7 +11,7 @@ use nomadd_executor::cgroup;
 use nomadd_executor::record::Record;
 use nomadd_executor::report::StartReport;
 use nomadd_model::Time;
-use nomadd_runtime::{Pool, Runtime};
+use nomadd_runtime::{BlockingPool, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -26,10 +26,10 @@ pub struct ExecutorProcess {
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<ExitStatus>>,
     warnings: watch::Receiver<TaskWarnings>,
-    executor: PathBuf,
+    executor_path: PathBuf,
     runtime: Runtime,
-    pool: Pool,
-    exec_pool: Pool,
+    blocking_pool: BlockingPool,
+    exec_pool: BlockingPool,
 }
 
 impl ExecutorProcess {
@@ -38,11 +38,21 @@ impl ExecutorProcess {
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
         (exit, warnings): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskWarnings>),
-        executor: PathBuf,
+        executor_path: PathBuf,
         runtime: Runtime,
-        (pool, exec_pool): (Pool, Pool),
+        (blocking_pool, exec_pool): (BlockingPool, BlockingPool),
     ) -> Self {
-        Self { start_report, state_directory, requests, exit, warnings, executor, runtime, pool, exec_pool }
+        Self {
+            start_report,
+            state_directory,
+            requests,
+            exit,
+            warnings,
+            executor_path,
+            runtime,
+            blocking_pool,
+            exec_pool,
+        }
     }
 
     fn has_exited(&self) -> bool {
@@ -81,7 +91,7 @@ impl Process for ExecutorProcess {
         // which makes some programs, such as Redis, exit without saving.
         if self.signal(0).await == Err(SignalError::NoResponse) {
             let start_report = self.start_report.clone();
-            drop(self.pool.run(move || signal_task(&start_report, signal)).await);
+            drop(self.blocking_pool.run(move || signal_task(&start_report, signal)).await);
             return Err(SignalError::NoResponse);
         }
         let mut record = Record::new("stop");
@@ -100,7 +110,7 @@ impl Process for ExecutorProcess {
             // The executor is blocked on the log disk and reports the exit when that recovers. Kill the task directly
             // meanwhile.
             let start_report = self.start_report.clone();
-            drop(self.pool.run(move || kill_task(&start_report)).await);
+            drop(self.blocking_pool.run(move || kill_task(&start_report)).await);
         }
         result
     }
@@ -110,7 +120,7 @@ impl Process for ExecutorProcess {
             return Err(StatsError::TaskExited);
         }
         let (directories, pid) = (self.cgroup_directories(), self.start_report.pid);
-        let result = self.pool.run(move || usage::read(&directories, pid, std::time::Instant::now())).await;
+        let result = self.blocking_pool.run(move || usage::read(&directories, pid, std::time::Instant::now())).await;
         result.map_err(|_| StatsError::ShuttingDown)
     }
 
@@ -124,7 +134,7 @@ impl Process for ExecutorProcess {
             start_report: self.start_report.clone(),
             state_directory: self.state_directory.clone(),
         };
-        exec::start(self.executor.clone(), task, request, &self.runtime, &self.exec_pool).await
+        exec::start(self.executor_path.clone(), task, request, &self.runtime, &self.exec_pool).await
     }
 
     fn started_at(&self) -> Time {
@@ -145,7 +155,7 @@ impl Process for ExecutorProcess {
             drop(exit.wait_for(Option::is_some).await);
         }
         let (cgroups, directory) = (self.start_report.cgroups.clone(), self.state_directory.clone());
-        let removal = self.pool.run(move || {
+        let removal = self.blocking_pool.run(move || {
             cgroup::remove(&cgroups);
             match fs::remove_dir_all(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -40,7 +40,7 @@ pub trait Supervisor: Send + Sync {
 
     /// Kills this node's tasks that belong to none of the known allocations, as after a loss of local state. Does
     /// nothing if tasks cannot be found without that state.
-    async fn remove_orphans(&self, _node: &str, _known: &BTreeSet<String>) {}
+    async fn remove_orphans(&self, _node: &str, _known_alloc_ids: &BTreeSet<String>) {}
 
     /// Returns the limits that this host enforces.
     fn enforcement(&self) -> &EnforcedLimits;

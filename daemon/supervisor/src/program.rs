@@ -114,7 +114,7 @@ pub fn make_executable(command: &Path, task_directory: &Path) {
         let mode = metadata.mode() & 0o666 | (metadata.mode() & 0o444) >> 2;
         fs::set_permissions(format!("/proc/self/fd/{}", file.as_raw_fd()), Permissions::from_mode(mode))
     };
-    let _exists = candidates.iter().any(|path| add_execute_bits(path).is_ok());
+    let _found = candidates.iter().any(|path| add_execute_bits(path).is_ok());
 }
 
 enum ExecutableProblem {

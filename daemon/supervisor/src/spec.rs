@@ -125,7 +125,7 @@ pub struct ProcessSpec {
     /// The file creation mask.
     pub umask: u32,
     /// The network namespace for a task without a container, or `None` for the host's.
-    pub network: Option<PathBuf>,
+    pub network_namespace: Option<PathBuf>,
     /// The directory of the task's executor (its monitor process), created with mode 0700; no two running tasks share
     /// one.
     pub state_directory: PathBuf,
@@ -174,7 +174,7 @@ pub struct Limits {
     /// The task's CPU share under contention, in MHz.
     pub cpu_shares: u64,
     /// The combined CPU share of all tasks in the allocation.
-    pub allocation_shares: u64,
+    pub allocation_cpu_shares: u64,
     /// The allowed CPUs as a list such as `0-2,7`, or `None` for all.
     pub cores: Option<String>,
     /// The maximum number of processes and threads.

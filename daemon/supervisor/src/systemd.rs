@@ -87,9 +87,9 @@ pub enum SystemdError {
 /// The systemd supervisor. Share it through an `Arc`.
 pub struct Systemd {
     executors: ExecutorManager,
-    manager: ServiceManager,
+    service_manager: ServiceManager,
     bus: Bus,
-    slice: ParentSlice,
+    parent_slice: ParentSlice,
     hierarchies: Hierarchies,
     cgroup_version: CgroupVersion,
     enforcement: EnforcedLimits,
@@ -109,20 +109,21 @@ pub struct Systemd {
 impl Systemd {
     /// Checks that tasks can run as units on this host, and prepares their slices.
     pub async fn connect(config: &Config, runtime: Runtime) -> Result<Self, SystemdError> {
-        let manager = ServiceManager::detect()?;
+        let service_manager = ServiceManager::detect()?;
         let parent = &config.cgroup_parent;
-        let slice = ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::InvalidParent(parent.clone()))?;
+        let parent_slice =
+            ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::InvalidParent(parent.clone()))?;
         let executors = ExecutorManager::new(config, runtime.clone())?;
-        let (bus, systemd_version) = Bus::connect(&manager, runtime).await?;
+        let (bus, systemd_version) = Bus::connect(&service_manager, runtime).await?;
         if let Ok((_agent_socket, executor_socket)) = executor_manager::control_sockets() {
             bus.probe_fd_passing(&executor_socket).await.map_err(SystemdError::FdPassing)?;
         }
-        if write_drop_ins(&manager, &slice)? && bus.unit_path(&slice.unit()).await.is_ok() {
+        if write_drop_ins(&service_manager, &parent_slice)? && bus.unit_path(&parent_slice.unit()).await.is_ok() {
             // Tasks of an earlier release keep the slice loaded, so it needs a reload to pick up its drop-ins.
             drop(bus.call_manager("Reload", &()).await);
         }
-        manager.warn_if_not_lingering();
-        let hierarchies = manager.hierarchies();
+        service_manager.warn_if_not_lingering();
+        let hierarchies = service_manager.hierarchies();
         let cgroup_version = match hierarchies.root_of(Controller::Memory) {
             Some(ControllerRoot::V1(_)) => CgroupVersion::Legacy,
             _ => CgroupVersion::Unified,
@@ -136,14 +137,14 @@ impl Systemd {
         tracing::info!(systemd_version, ?cgroup_version, slice = parent, "tasks run as systemd units");
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let (agent_service, rlimits) =
-            (name::own_service(&cgroups, &manager).map(str::to_owned), sys::resource_limits());
+            (name::own_service(&cgroups, &service_manager).map(str::to_owned), sys::resource_limits());
         let (supports_slice_weights, is_agent_stopping) =
             (supports_slice_weights(&systemd_version), AtomicBool::new(false));
         Ok(Self {
             executors,
-            manager,
+            service_manager,
             bus,
-            slice,
+            parent_slice,
             hierarchies,
             cgroup_version,
             enforcement,
@@ -196,27 +197,27 @@ impl Systemd {
         spec: &ProcessSpec,
     ) -> Result<Option<Handle>, StartError> {
         let (host_info, task_spec, unit_name) = (self.executors.host_info(), spec.clone(), unit.to_owned());
-        let prepared = self.executors.pool.run(move || {
-            let frame = ExecutorManager::prepare_spec_frame(host_info, cgroups, &task_spec)?;
+        let prepared = self.executors.blocking_pool.run(move || {
+            let spec_frame = ExecutorManager::prepare_spec_frame(host_info, cgroups, &task_spec)?;
             let state_error = |source| StartError::State { directory: task_spec.state_directory.clone(), source };
             fs::write(task_spec.state_directory.join(UNIT_FILE), unit_name).map_err(state_error)?;
             executor_manager::control_sockets()
-                .map(|(agent_socket, executor_socket)| (frame, agent_socket, executor_socket))
+                .map(|(agent_socket, executor_socket)| (spec_frame, agent_socket, executor_socket))
                 .map_err(state_error)
         });
-        let (frame, agent_socket, executor_socket) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
-        let slice = self.slice.for_allocation(&spec.id.allocation);
+        let (spec_frame, agent_socket, executor_socket) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
+        let slice = self.parent_slice.for_allocation(&spec.id.allocation);
         let deadline = Instant::now() + REMOVAL_TIMEOUT;
         let agent_service = self.agent_service.as_deref().filter(|_| !self.is_agent_stopping.load(Ordering::Acquire));
-        let mut placement = UnitPlacement { slice: &slice, agent_service, host_state: HostState::Running };
+        let mut unit_placement = UnitPlacement { slice: &slice, agent_service, host_state: HostState::Running };
         let weighted_slice = self.supports_slice_weights.then(|| (slice.as_str(), properties::for_slice(&spec.limits)));
         let mut auxiliary_units: Vec<_> = weighted_slice.into_iter().collect();
         loop {
             let properties = properties::for_task(
                 spec,
-                &self.manager,
+                &self.service_manager,
                 &self.executors.executor,
-                placement,
+                unit_placement,
                 self.cgroup_version,
                 &executor_socket,
             );
@@ -239,9 +240,10 @@ impl Systemd {
                 }
                 // The host is shutting down, and a unit with default dependencies would cancel the shutdown.
                 Err(error)
-                    if error.has_name("TransactionIsDestructive") && placement.host_state == HostState::Running =>
+                    if error.has_name("TransactionIsDestructive")
+                        && unit_placement.host_state == HostState::Running =>
                 {
-                    placement.host_state = HostState::ShuttingDown;
+                    unit_placement.host_state = HostState::ShuttingDown;
                 }
                 Err(source) => return Err(StartError::Systemd { unit: unit.to_owned(), source }),
             }
@@ -257,7 +259,9 @@ impl Systemd {
             }
         }
         let exited_early = || StartError::UnitExited { unit: unit.to_owned() };
-        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &frame, spec, Parentage::Adopted)).await {
+        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &spec_frame, spec, Parentage::Adopted))
+            .await
+        {
             Ok(result) => result?.ok_or_else(exited_early).map(Some),
             Err(_) => {
                 self.kill_unit(unit).await;
@@ -392,16 +396,17 @@ impl Supervisor for Systemd {
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
         self.executors.kill_task(state_directory).await;
         let file = state_directory.join(UNIT_FILE);
-        let unit = self.executors.pool.run(move || fs::read_to_string(file)).await;
+        let unit = self.executors.blocking_pool.run(move || fs::read_to_string(file)).await;
         if let Ok(Ok(unit)) = unit
             && self.belongs_to_task(&unit, id).await == Some(true)
         {
             self.kill_unit(&unit).await;
         }
-        let control_directory = self.manager.control_directory(&self.slice.for_allocation(&id.allocation));
+        let control_directory =
+            self.service_manager.control_directory(&self.parent_slice.for_allocation(&id.allocation));
         // The directory rarely exists. systemd restores the slice's CPU weight from it on a reload.
         if control_directory.exists() && !self.has_sibling_units(id).await {
-            drop(self.executors.pool.run(move || fs::remove_dir_all(control_directory)).await);
+            drop(self.executors.blocking_pool.run(move || fs::remove_dir_all(control_directory)).await);
         }
         let task_cgroup = |directory| Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() };
         let cgroups = self

@@ -33,11 +33,11 @@ pub struct Usage {
     /// Swapped out, in bytes.
     pub swap: u64,
     /// All memory that counts against the limit, in bytes.
-    pub usage: u64,
+    pub memory_total: u64,
     /// The peak of the memory that counts against the limit, in bytes.
-    pub max_usage: u64,
+    pub memory_peak: u64,
     /// Kernel memory, in bytes.
-    pub kernel: u64,
+    pub kernel_memory: u64,
     /// Its processes.
     pub pids: Vec<i32>,
     /// The controllers that provided data. Without the memory controller, memory is the sum of the processes' resident
@@ -58,9 +58,9 @@ impl Usage {
             rss: 0,
             cache: 0,
             swap: 0,
-            usage: 0,
-            max_usage: 0,
-            kernel: 0,
+            memory_total: 0,
+            memory_peak: 0,
+            kernel_memory: 0,
             pids: Vec::new(),
             measured_controllers: Vec::new(),
         }
@@ -117,7 +117,7 @@ pub fn read(cgroups: &[PathBuf], pid: i32, sampled_at: Instant) -> Usage {
             usage.cpu_total_ns = totals.user_ns + totals.system_ns;
         }
         if no_memory {
-            (usage.rss, usage.usage) = (totals.resident_bytes, totals.resident_bytes);
+            (usage.rss, usage.memory_total) = (totals.resident_bytes, totals.resident_bytes);
         }
     }
     usage
@@ -161,9 +161,9 @@ fn read_memory(usage: &mut Usage, cgroup: &Path) {
     }
     let controller = MemController::new(cgroup.to_owned(), PathBuf::new(), is_v2);
     let memory = controller.memory_stat();
-    (usage.usage, usage.max_usage) = (memory.usage_in_bytes, memory.max_usage_in_bytes);
+    (usage.memory_total, usage.memory_peak) = (memory.usage_in_bytes, memory.max_usage_in_bytes);
     let stat = memory.stat;
-    (usage.rss, usage.cache, usage.swap, usage.kernel) = if is_v2 {
+    (usage.rss, usage.cache, usage.swap, usage.kernel_memory) = if is_v2 {
         let field = |key: &str| stat.raw.get(key).copied().unwrap_or(0);
         (field("anon"), field("file"), controller.memswap().usage_in_bytes, field("kernel"))
     } else {
@@ -240,11 +240,11 @@ mod tests {
         }
         let read = |cgroups: &[PathBuf]| read(cgroups, std::process::id() as i32, Instant::now());
         let usage = read(&[task_cgroup, unit.clone()]);
-        assert_eq!((usage.usage, usage.rss, usage.cache, usage.cpu_total_ns), (5000, 4000, 1000, 7000));
+        assert_eq!((usage.memory_total, usage.rss, usage.cache, usage.cpu_total_ns), (5000, 4000, 1000, 7000));
         assert_eq!((usage.throttled_periods, usage.throttled_ns), (2, 6000), "only the unit has a limit");
         assert_eq!(usage.measured_controllers, [Controller::Cpu, Controller::Memory]);
         let usage = read(&[v1_cpu, v1_memory]);
-        assert_eq!((usage.usage, usage.cpu_total_ns), (3000, 8000));
+        assert_eq!((usage.memory_total, usage.cpu_total_ns), (3000, 8000));
         fs::remove_dir_all(unit).unwrap();
     }
 

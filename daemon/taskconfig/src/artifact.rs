@@ -15,7 +15,7 @@ pub use self::checksum::{Algorithm, Checksum, HashValue};
 pub use self::format::{Compression, Format};
 use self::location::Location;
 pub use self::location::{Getter, redact};
-use crate::schema::is_unresolved;
+use crate::schema::needs_interpolation;
 
 /// Everything but the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -100,16 +100,16 @@ fn option_error(name: &str, reason: impl Into<String>) -> SourceError {
 /// Validates a block at registration. Values that need interpolation are checked when the task starts.
 pub fn validate(artifact: &TaskArtifact) -> Result<(), SourceError> {
     let TaskArtifact { getter_source: source, getter_options: options, getter_mode: mode, .. } = artifact;
-    if !is_unresolved(source) && !options.values().any(|value| is_unresolved(value)) {
+    if !needs_interpolation(source) && !options.values().any(|value| needs_interpolation(value)) {
         return Source::parse(source, options, mode).map(drop);
     }
     parse_mode(mode)?;
-    if !is_unresolved(source) {
+    if !needs_interpolation(source) {
         Location::parse(source)?;
     }
     options
         .get("checksum")
-        .filter(|text| !is_unresolved(text) && !text.is_empty())
+        .filter(|text| !needs_interpolation(text) && !text.is_empty())
         .map(|text| Checksum::parse(text))
         .transpose()
         .map(drop)
@@ -165,7 +165,7 @@ impl Source {
     /// The file's name in the destination directory, if the download is a single file.
     pub fn file_name(&self) -> &str {
         let stem = match self.format {
-            Some(Format::Single(compression)) => self.basename.strip_suffix(compression.suffix()),
+            Some(Format::CompressedFile(compression)) => self.basename.strip_suffix(compression.suffix()),
             _ => None,
         };
         self.filename.as_deref().or(stem).unwrap_or(&self.basename)
@@ -190,7 +190,7 @@ impl Source {
         if self.filename.as_deref().is_some_and(|name| !is_valid_file_name(name)) {
             return Err(option_error("filename", "must be a name without '/'; put directories into destination"));
         }
-        let is_one_file = matches!(self.format, None | Some(Format::Single(_)));
+        let is_one_file = matches!(self.format, None | Some(Format::CompressedFile(_)));
         let conflict = match self.getter {
             Getter::Git if self.checksum.is_some() => {
                 "a git repository has no checksum; set the option ref to a commit instead"

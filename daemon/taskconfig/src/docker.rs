@@ -17,7 +17,7 @@ pub const DRIVER_NAMES: [&str; 3] = ["docker", "oci", "podman"];
 
 /// Checks a task's configuration before interpolation, and returns warnings.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ConfigError> {
-    let config = ConfigReader::as_written(driver, &keys::KEYS, config)?;
+    let config = ConfigReader::before_interpolation(driver, &keys::KEYS, config)?;
     options::check(&config)?;
     let mut warnings = podman::warnings(&config);
     warnings.extend(warnings::collect(&config)?);

@@ -44,7 +44,7 @@ pub enum ValidateError {
 /// Validates a task's configuration before interpolation. Returns warnings about keys that have no effect or behave
 /// differently than in Nomad. An unknown driver is accepted unless its name looks misspelt.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError> {
-    let read = |keys: &[Key]| ConfigReader::as_written(driver, keys, config);
+    let read = |keys: &[Key]| ConfigReader::before_interpolation(driver, keys, config);
     match driver {
         "qemu" => drop(qemu::check(&read(&qemu::KEYS)?)?),
         "raw_exec" => drop(raw_exec::check(&read(&raw_exec::KEYS)?)?),
@@ -69,7 +69,9 @@ pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError>
 /// Returns the driver that `name` probably misspells.
 pub fn intended_driver<'a>(name: &str, drivers: impl IntoIterator<Item = &'a str>) -> Option<String> {
     // Two edits turn almost any three-letter plugin name, such as `ecs`, into a built-in one.
-    nomadd_text::nearest(name, drivers).filter(|driver| name.len() > 3 || driver.starts_with(name)).map(str::to_owned)
+    nomadd_text::closest_match(name, drivers)
+        .filter(|driver| name.len() > 3 || driver.starts_with(name))
+        .map(str::to_owned)
 }
 
 #[cfg(test)]

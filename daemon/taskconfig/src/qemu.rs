@@ -23,9 +23,9 @@ pub struct Hardware {
     /// The accelerator, such as `kvm`.
     pub accelerator: String,
     /// The machine type.
-    pub machine: String,
+    pub machine_type: String,
     /// How the disk is attached.
-    pub interface: String,
+    pub drive_interface: String,
 }
 
 /// Validates everything that does not depend on the host or the agent.
@@ -39,15 +39,15 @@ pub fn check(config: &ConfigReader<'_>) -> Result<Hardware, ConfigError> {
         if is_valid { Ok(value) } else { Err(config.error(key, &format!("must be one word, not {value:?}"))) }
     };
     let accelerator = single_word("accelerator", text_or("accelerator", "tcg"))?;
-    let machine = single_word("machine_type", text_or("machine_type", "pc"))?;
-    let interface = text_or("drive_interface", "ide");
-    if !INTERFACES.contains(&interface.as_str()) {
-        return Err(config.error("drive_interface", &format!("must be one of {INTERFACES:?}, not {interface:?}")));
+    let machine_type = single_word("machine_type", text_or("machine_type", "pc"))?;
+    let drive_interface = text_or("drive_interface", "ide");
+    if !INTERFACES.contains(&drive_interface.as_str()) {
+        return Err(config.error("drive_interface", &format!("must be one of {INTERFACES:?}, not {drive_interface:?}")));
     }
     for (label, guest) in config.map("port_map") {
         guest_port(config, &label, &guest)?;
     }
-    Ok(Hardware { accelerator, machine, interface })
+    Ok(Hardware { accelerator, machine_type, drive_interface })
 }
 
 /// The port in the guest that `port_map` names for a label.

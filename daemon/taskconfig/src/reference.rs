@@ -115,7 +115,7 @@ impl Reference {
     }
 
     /// Returns a reference to the image with this digest in the same repository.
-    pub fn pinned(&self, digest: Digest) -> Self {
+    pub fn with_digest(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nomadd_text::{nearest, without_errno};
+use nomadd_text::{closest_match, without_errno};
 use serde_json::Value;
 
 /// One key of a driver's configuration.
@@ -94,12 +94,12 @@ fn format_suggestion(suggestion: Option<&str>) -> String {
 
 /// Validates a configuration against its driver's keys, accepting values that need interpolation.
 pub fn check(driver: &str, keys: &[Key], config: &Value) -> Result<(), ConfigError> {
-    ConfigReader::new(driver, keys, config, Phase::AsWritten).map(drop)
+    ConfigReader::new(driver, keys, config, Phase::BeforeInterpolation).map(drop)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    AsWritten,
+    BeforeInterpolation,
     Interpolated,
 }
 
@@ -118,8 +118,8 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Like [`Self::interpolated`], but strings that need interpolation match any type and read as absent.
-    pub fn as_written(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
-        Self::new(driver, keys, config, Phase::AsWritten)
+    pub fn before_interpolation(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
+        Self::new(driver, keys, config, Phase::BeforeInterpolation)
     }
 
     fn new(driver: &str, keys: &[Key], config: &'a Value, phase: Phase) -> Result<Self, ConfigError> {
@@ -134,14 +134,14 @@ impl<'a> ConfigReader<'a> {
                 _ => return Err(empty_reader.error("config", "must be one block")),
             },
             // Interpolation may turn this string into a block.
-            Value::String(text) if phase == Phase::AsWritten && is_unresolved(text) => None,
+            Value::String(text) if phase == Phase::BeforeInterpolation && needs_interpolation(text) => None,
             _ => return Err(empty_reader.error("config", "must be a block")),
         };
         let mut values = BTreeMap::new();
         for (name, value) in object.into_iter().flatten() {
             let Some(key) = keys.iter().find(|key| key.name == name) else {
                 let mut error = empty_reader.error(name, "is not known");
-                error.suggestion = nearest(name, keys.iter().map(|key| key.name)).map(str::to_owned);
+                error.suggestion = closest_match(name, keys.iter().map(|key| key.name)).map(str::to_owned);
                 return Err(error);
             };
             if value.is_null() {
@@ -150,10 +150,9 @@ impl<'a> ConfigReader<'a> {
             if let ValueKind::Blocks(keys) | ValueKind::BlocksOrTextList(keys) = key.kind {
                 let accepts_strings = matches!(key.kind, ValueKind::BlocksOrTextList(_));
                 for block in items(value) {
-                    if block
-                        .as_str()
-                        .is_some_and(|text| accepts_strings || phase == Phase::AsWritten && is_unresolved(text))
-                    {
+                    if block.as_str().is_some_and(|text| {
+                        accepts_strings || phase == Phase::BeforeInterpolation && needs_interpolation(text)
+                    }) {
                         continue;
                     }
                     // Prefix the nested key in an error with this block's key.
@@ -187,13 +186,13 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Returns whether a value still needs interpolation and so cannot be checked yet.
-    fn is_unresolved(&self, value: &Value) -> bool {
-        self.phase == Phase::AsWritten && contains_unresolved(value)
+    fn needs_interpolation(&self, value: &Value) -> bool {
+        self.phase == Phase::BeforeInterpolation && contains_interpolation(value)
     }
 
     /// Returns a string, which is empty if the key is absent.
     pub fn string(&self, key: &str) -> String {
-        let value = self.values.get(key).filter(|value| !self.is_unresolved(value));
+        let value = self.values.get(key).filter(|value| !self.needs_interpolation(value));
         value.map(|value| value_to_string(value)).unwrap_or_default()
     }
 
@@ -225,14 +224,14 @@ impl<'a> ConfigReader<'a> {
     /// Returns a list of strings.
     pub fn strings(&self, key: &str) -> Vec<String> {
         let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
-        entries.filter(|item| !item.is_object() && !self.is_unresolved(item)).map(value_to_string).collect()
+        entries.filter(|item| !item.is_object() && !self.needs_interpolation(item)).map(value_to_string).collect()
     }
 
     /// Returns a reader for each nested block. `keys` must be the block's keys in the schema.
     pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<ConfigReader<'a>>, ConfigError> {
         let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
         // Skip a block in which any value needs interpolation, because its meaning depends on all its keys.
-        let resolved = entries.filter(|block| block.is_object() && !self.is_unresolved(block));
+        let resolved = entries.filter(|block| block.is_object() && !self.needs_interpolation(block));
         resolved.map(|block| ConfigReader::new(&self.driver, keys, block, self.phase)).collect()
     }
 
@@ -246,7 +245,7 @@ impl<'a> ConfigReader<'a> {
         let objects = self.values.get(key).into_iter().flat_map(|value| items(value));
         let pairs = objects.filter_map(Value::as_object).flatten();
         let is_resolved = |name: &str, value| {
-            self.phase == Phase::Interpolated || !(is_unresolved(name) || contains_unresolved(value))
+            self.phase == Phase::Interpolated || !(needs_interpolation(name) || contains_interpolation(value))
         };
         let resolved = pairs.filter(|(name, value)| is_resolved(name, value));
         resolved.map(|(name, value)| (name.clone(), value_to_string(value))).collect()
@@ -254,22 +253,24 @@ impl<'a> ConfigReader<'a> {
 }
 
 /// Returns whether a string needs interpolation.
-pub(crate) fn is_unresolved(text: &str) -> bool {
+pub(crate) fn needs_interpolation(text: &str) -> bool {
     text.contains("${")
 }
 
 /// Returns whether any string in a value needs interpolation.
-fn contains_unresolved(value: &Value) -> bool {
+fn contains_interpolation(value: &Value) -> bool {
     match value {
-        Value::String(text) => is_unresolved(text),
-        Value::Array(items) => items.iter().any(contains_unresolved),
-        Value::Object(object) => object.iter().any(|(name, value)| is_unresolved(name) || contains_unresolved(value)),
+        Value::String(text) => needs_interpolation(text),
+        Value::Array(items) => items.iter().any(contains_interpolation),
+        Value::Object(object) => {
+            object.iter().any(|(name, value)| needs_interpolation(name) || contains_interpolation(value))
+        }
         _ => false,
     }
 }
 
 fn matches_kind(kind: ValueKind, value: &Value, phase: Phase) -> bool {
-    if phase == Phase::AsWritten && value.as_str().is_some_and(is_unresolved) {
+    if phase == Phase::BeforeInterpolation && value.as_str().is_some_and(needs_interpolation) {
         return true;
     }
     let is_scalar = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
@@ -429,7 +430,7 @@ mod tests {
     fn unresolved_variables_pass_at_registration_but_not_at_start() {
         let config = json!({"command": "${x}/y", "count": "${NOMAD_META_n}", "args": ["a", "${x}"],
             "labels": {"a": "${x}", "b": "c"}, "mount": [{"size": "${x}"}, {"size": 2}]});
-        let reader = ConfigReader::as_written("d", &KEYS, &config).unwrap();
+        let reader = ConfigReader::before_interpolation("d", &KEYS, &config).unwrap();
         assert_eq!(
             (reader.string("command"), reader.number("count"), reader.strings("args")),
             ("".into(), None, vec!["a".into()])

@@ -23,7 +23,7 @@ use crate::value::{Map, Value};
 
 /// A template function. A piped value is its last argument.
 ///
-/// The tables declare one by its number of arguments: `exact` (a fixed number), `between` (a minimum and a maximum) or
+/// The tables declare one by its number of arguments: `fixed_arity` (a fixed number), `arity_range` (a minimum and a maximum) or
 /// `variadic` (a minimum only).
 pub(crate) struct Function {
     name: &'static str,
@@ -34,7 +34,7 @@ pub(crate) struct Function {
 
 type FunctionImpl = fn(&Call<'_>) -> CallResult;
 
-pub(crate) const fn between(
+pub(crate) const fn arity_range(
     name: &'static str,
     min_arguments: usize,
     max_arguments: usize,
@@ -43,12 +43,12 @@ pub(crate) const fn between(
     Function { name, min_arguments, max_arguments, run }
 }
 
-pub(crate) const fn exact(name: &'static str, arity: usize, run: FunctionImpl) -> Function {
-    between(name, arity, arity, run)
+pub(crate) const fn fixed_arity(name: &'static str, arity: usize, run: FunctionImpl) -> Function {
+    arity_range(name, arity, arity, run)
 }
 
 const fn variadic(name: &'static str, min_arguments: usize, run: FunctionImpl) -> Function {
-    between(name, min_arguments, usize::MAX, run)
+    arity_range(name, min_arguments, usize::MAX, run)
 }
 
 static FUNCTIONS_BY_NAME: LazyLock<HashMap<&'static str, &'static Function>> = LazyLock::new(|| {
@@ -61,7 +61,7 @@ static FUNCTIONS_BY_NAME: LazyLock<HashMap<&'static str, &'static Function>> = L
         text::FUNCTIONS,
         time::FUNCTIONS,
     ];
-    tables.into_iter().chain(sprig::TABLES).flatten().map(|function| (function.name, function)).collect()
+    tables.into_iter().chain(sprig::FUNCTION_TABLES).flatten().map(|function| (function.name, function)).collect()
 });
 
 pub(crate) fn find(name: &str) -> Option<&'static Function> {
@@ -95,7 +95,7 @@ pub(crate) fn closest_name(name: &str) -> Option<&'static str> {
         return None;
     }
     let prefixed = find(&format!("sprig_{name}")).map(|function| function.name);
-    prefixed.or_else(|| nomadd_text::nearest(name, FUNCTIONS_BY_NAME.keys().copied()))
+    prefixed.or_else(|| nomadd_text::closest_match(name, FUNCTIONS_BY_NAME.keys().copied()))
 }
 
 /// Calls a method of a record (a Go struct value), if it has one of that name.
@@ -113,19 +113,19 @@ pub(crate) fn insert_checked(map: &Rc<Map>, key: &str, value: &Value) -> CallRes
 }
 
 impl Function {
-    pub fn call(&self, pass: &RenderPass, arguments: &[Value]) -> CallResult {
+    pub fn call(&self, render_pass: &RenderPass, arguments: &[Value]) -> CallResult {
         let Self { min_arguments: min, max_arguments: max, .. } = *self;
         match arguments.len() {
             got if got < min && min < max => fail!("wrong number of arguments: want at least {min}, got {got}"),
             got if got < min || got > max => fail!("wrong number of arguments: want {max}, got {got}"),
-            _ => (self.run)(&Call { pass, arguments }),
+            _ => (self.run)(&Call { render_pass, arguments }),
         }
     }
 }
 
 /// One call of a function. Errors about an argument name its type and never its value.
 pub(crate) struct Call<'a> {
-    pub pass: &'a RenderPass,
+    pub render_pass: &'a RenderPass,
     pub arguments: &'a [Value],
 }
 
@@ -134,7 +134,7 @@ impl<'a> Call<'a> {
         self.arguments.get(index).unwrap_or(&Value::Nil)
     }
 
-    pub fn rest(&self, index: usize) -> &'a [Value] {
+    pub fn arguments_from(&self, index: usize) -> &'a [Value] {
         self.arguments.get(index..).unwrap_or_default()
     }
 
@@ -169,7 +169,7 @@ impl<'a> Call<'a> {
     }
 
     /// A non-negative count argument, at most `MAX_GENERATED_ITEMS`.
-    pub fn count(&self, index: usize) -> CallResult<usize> {
+    pub fn count_argument(&self, index: usize) -> CallResult<usize> {
         let count = usize::try_from(self.int(index)?).ok().filter(|count| *count <= MAX_GENERATED_ITEMS);
         count.ok_or_else(|| CallError(format!("argument {} must be between 0 and {MAX_GENERATED_ITEMS}", index + 1)))
     }

@@ -20,14 +20,19 @@ use crate::error::{ErrorKind, Position, TemplateError};
 pub(crate) struct ParsedTemplate<'a> {
     text: &'a str,
     root: ListNode,
-    defines: HashMap<String, ListNode>,
+    named_templates: HashMap<String, ListNode>,
 }
 
-pub(crate) fn parse<'a>(text: &'a str, left: &str, right: &str) -> Result<ParsedTemplate<'a>, TemplateError> {
-    blocks::check(text, left, right)?;
-    let (root, defines) = Parser::new(text, left, right).and_then(Parser::parse).map_err(syntax_error)?;
-    let defines = defines.into_iter().map(|define| (define.name.to_string(), define.body)).collect();
-    let parsed = ParsedTemplate { text, root, defines };
+pub(crate) fn parse<'a>(
+    text: &'a str,
+    left_delim: &str,
+    right_delim: &str,
+) -> Result<ParsedTemplate<'a>, TemplateError> {
+    blocks::check(text, left_delim, right_delim)?;
+    let (root, named_templates) =
+        Parser::new(text, left_delim, right_delim).and_then(Parser::parse).map_err(syntax_error)?;
+    let named_templates = named_templates.into_iter().map(|define| (define.name.to_string(), define.body)).collect();
+    let parsed = ParsedTemplate { text, root, named_templates };
     lint::check(&parsed)?;
     Ok(parsed)
 }

@@ -14,7 +14,7 @@ pub(crate) const MAX_ACTION_BYTES: usize = 512 << 10;
 pub(crate) const MAX_DELIMITER_BYTES: usize = 32;
 /// The maximum length of a list that a function generates from a number.
 pub(crate) const MAX_GENERATED_ITEMS: usize = 1_000_000;
-pub(crate) const MAX_STEPS: u64 = 20_000_000;
+pub(crate) const MAX_EVALUATION_STEPS: u64 = 20_000_000;
 pub(crate) const MAX_CALL_DEPTH: usize = 1000;
 /// The Go and tera parsers and the Go evaluator recurse. Only the stack pages that are touched use memory.
 pub(crate) const STACK_BYTES: usize = 64 << 20;

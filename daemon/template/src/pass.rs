@@ -14,7 +14,7 @@ use crate::request::{Inputs, RenderResult, Request, SecretQuery, SockaddrFn};
 
 pub(crate) struct RenderPass {
     pub request: Request,
-    pub sockaddr: Option<SockaddrFn>,
+    pub expand_sockaddr: Option<SockaddrFn>,
     inputs: Inputs,
     /// Behind a mutex, because the tera template engine requires its functions to be `Sync`.
     dependencies: Mutex<Dependencies>,
@@ -35,8 +35,8 @@ impl Dependencies {
 }
 
 impl RenderPass {
-    pub fn new(request: Request, inputs: Inputs, sockaddr: Option<SockaddrFn>) -> Self {
-        Self { request, sockaddr, inputs, dependencies: Mutex::default() }
+    pub fn new(request: Request, inputs: Inputs, expand_sockaddr: Option<SockaddrFn>) -> Self {
+        Self { request, expand_sockaddr, inputs, dependencies: Mutex::default() }
     }
 
     fn dependencies(&self) -> MutexGuard<'_, Dependencies> {

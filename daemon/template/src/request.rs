@@ -66,7 +66,8 @@ pub struct Request {
     /// The region of the cluster.
     pub region: String,
     /// The ID of the local node, which `{{ node }}` describes by default.
-    pub node: String,
+    #[serde(rename = "node")]
+    pub node_id: String,
     /// Whether the task has a Vault token.
     pub has_vault: bool,
     /// Whether a real Consul serves the catalog and the key-value store.

@@ -23,24 +23,25 @@ const MAX_ELIFS: usize = 500;
 const MAX_COPIED_BYTES: usize = 1 << 28;
 const MAX_REPORTED_BYTES: usize = 1 << 24;
 
-pub(crate) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
-    compile(text, left, right, &Arc::new(RenderPass::new(Request::default(), Inputs::default(), None))).map(drop)
+pub(crate) fn check(text: &str, left_delim: &str, right_delim: &str) -> Result<(), TemplateError> {
+    compile(text, left_delim, right_delim, &Arc::new(RenderPass::new(Request::default(), Inputs::default(), None)))
+        .map(drop)
 }
 
-pub(crate) fn render(pass: &Arc<RenderPass>, left: &str, right: &str) -> Result<Vec<u8>, TemplateError> {
-    let tera = compile(&pass.request.text, left, right, pass)?;
+pub(crate) fn render(pass: &Arc<RenderPass>, left_delim: &str, right_delim: &str) -> Result<Vec<u8>, TemplateError> {
+    let tera = compile(&pass.request.text, left_delim, right_delim, pass)?;
     let mut output = BoundedOutput(Vec::new());
     tera.render_to(TEMPLATE_NAME, &Context::new(), &mut output)
         .map_err(|error| convert_error(&error, ErrorKind::Execution))?;
     Ok(output.0)
 }
 
-fn compile(text: &str, left: &str, right: &str, pass: &Arc<RenderPass>) -> Result<Tera, TemplateError> {
+fn compile(text: &str, left_delim: &str, right_delim: &str, pass: &Arc<RenderPass>) -> Result<Tera, TemplateError> {
     check_cost(text)?;
     let mut tera = Tera::default();
     let delimiters = Delimiters {
-        variable_start: left.to_owned().into(),
-        variable_end: right.to_owned().into(),
+        variable_start: left_delim.to_owned().into(),
+        variable_end: right_delim.to_owned().into(),
         ..Delimiters::default()
     };
     tera.set_delimiters(delimiters).map_err(|_| {

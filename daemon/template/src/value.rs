@@ -39,7 +39,7 @@ pub(crate) enum MapKind {
     /// Lists by an integer key.
     ListsByNumber,
     /// The items of a Nomad variable, with the variable's record.
-    Items(Value),
+    VariableItems(Value),
 }
 
 /// A Go struct: its fields keep their order, and an unknown one is an error.
@@ -79,7 +79,7 @@ impl Map {
             MapKind::Any => Value::Nil,
             MapKind::Strings => "".into(),
             MapKind::Lists | MapKind::ListsByNumber => Value::list::<Value>([]),
-            MapKind::Items(_) => Value::variable_item("", "", &Value::Nil),
+            MapKind::VariableItems(_) => Value::variable_item("", "", &Value::Nil),
         }
     }
 

@@ -10,4 +10,4 @@ pub use decode::{DecodeError, decode, decode_verbatim, normalize};
 pub use errors::{error_chain, without_errno};
 pub use escape::{escape_control, is_terminal_control};
 pub use lookalike::lookalike_hint;
-pub use suggest::nearest;
+pub use suggest::closest_match;

@@ -8,7 +8,7 @@ const MAX_EDITS: usize = 2;
 ///
 /// A candidate must be at most two edits away and share at least one character with `word`. Ties go to the
 /// candidate that sorts first.
-pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     if word.len() > MAX_WORD_BYTES {
         return None;
     }
@@ -30,9 +30,9 @@ mod tests {
     #[test]
     fn the_candidate_with_the_fewest_edits_wins() {
         let keys = ["enabled_task_drivers", "disabled_task_drivers", "JobID", "id"];
-        assert_eq!(nearest("disabled_task_driver", keys), Some("disabled_task_drivers"));
-        assert_eq!(nearest("jobdi", keys), Some("JobID"));
-        assert_eq!(nearest("xy", keys), None);
-        assert_eq!(nearest("drivers", keys), None);
+        assert_eq!(closest_match("disabled_task_driver", keys), Some("disabled_task_drivers"));
+        assert_eq!(closest_match("jobdi", keys), Some("JobID"));
+        assert_eq!(closest_match("xy", keys), None);
+        assert_eq!(closest_match("drivers", keys), None);
     }
 }

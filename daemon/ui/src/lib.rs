@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_load_is_within_the_size_budget() {
+    fn initial_load_is_within_the_size_limit() {
         let size = index().gzip.len() + initial_assets().iter().map(|asset| asset.gzip.len()).sum::<usize>();
         assert!(size <= 150_000, "{size} bytes");
     }

@@ -3,13 +3,13 @@
 use std::time::Instant;
 
 use nomadd_tests::acl::{ACL_ENABLED, Token};
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use nomadd_tests::cluster::{client, server};
 use nomadd_tests::load::http::Connection;
 use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 use super::throughput::{measure_reads, registration_requests, send_all};
 
 const JOBS: usize = 4_000;
@@ -17,8 +17,10 @@ const JOBS: usize = 4_000;
 /// Compares read and registration rates using a token with ten policies against those of an agent without ACLs, in
 /// alternating rounds.
 pub async fn overhead() {
-    let (without_acl, with_acl) =
-        (Agent::durable().await, Agent::start(&[], &format!("{DURABLE_CONFIG}{ACL_ENABLED}")).await);
+    let (without_acl, with_acl) = (
+        Agent::with_persistent_state().await,
+        Agent::start(&[], &format!("{PERSISTENT_STATE_CONFIG}{ACL_ENABLED}")).await,
+    );
     let rules = |name: String| format!("namespace {name:?} {{ policy = \"write\" }}");
     let policies: Vec<String> =
         (1..10).map(|team| format!("team-{team}-*")).chain(["default".into()]).map(rules).collect();
@@ -32,7 +34,7 @@ pub async fn overhead() {
         writes.push(100.0 * acl_rates.1 / baseline_rates.1);
     }
     for (name, samples) in [("reads", reads), ("job registrations", writes)] {
-        print_row(
+        print_result(
             &format!("{name} with ACLs, of those without"),
             "%",
             GoalDirection::Higher,
@@ -65,19 +67,19 @@ pub async fn revocation() {
         agent.write_file("agent.hcl", &(text + ACL_ENABLED));
         agent.restart().await;
     }
-    let root = Token::bootstrap(&servers[0]).await;
+    let management_token = Token::bootstrap(&servers[0]).await;
     let mut samples = Vec::new();
     for _ in 0..5 {
-        let token = root.create(&servers[0], "monitor", &["agent { policy = \"read\" }"]).await;
+        let token = management_token.create(&servers[0], "monitor", &["agent { policy = \"read\" }"]).await;
         let mut stream =
             wait_until("the stream is open", || token.open_stream(&node, "GET", "/v1/agent/monitor", "")).await;
         assert_eq!(stream.status, 200);
         let started = Instant::now();
-        root.send(&servers[0], "DELETE", &format!("/v1/acl/token/{}", token.accessor), &Value::Null).await;
+        management_token.send(&servers[0], "DELETE", &format!("/v1/acl/token/{}", token.accessor), &Value::Null).await;
         stream.read_to_end().await;
         samples.push(started.elapsed().as_secs_f64());
     }
-    print_row(
+    print_result(
         "a deleted token's stream on a client ends",
         "s",
         GoalDirection::Lower,

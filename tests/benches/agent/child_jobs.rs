@@ -13,7 +13,7 @@ use nomadd_tests::{Agent, Cluster};
 use serde_json::{Value, json};
 
 use super::footprint::rss_megabytes;
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 
 const CONNECTIONS: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,8 +30,8 @@ pub async fn dispatch_throughput() {
         send_all(server, requests).await;
         samples.push(COUNT as f64 / started.elapsed().as_secs_f64());
     }
-    let load = "16 keep-alive connections, one durable server that places the children on 100 simulated nodes";
-    print_row("durable dispatches over HTTP", "dispatches/s", GoalDirection::Higher, &samples, 5_000.0, load);
+    let workload = "16 keep-alive connections, one durable server that places the children on 100 simulated nodes";
+    print_result("durable dispatches over HTTP", "dispatches/s", GoalDirection::Higher, &samples, 5_000.0, workload);
 }
 
 /// The time from the scheduled launch until an API client sees the last of 1,000 children.
@@ -66,14 +66,14 @@ pub async fn periodic_launch_delay() {
             assert_eq!(connection.get(&path(number)).await.status, 200);
         }
     }
-    let load = "one durable server, 100 simulated nodes";
-    print_row(
+    let workload = "one durable server, 100 simulated nodes";
+    print_result(
         "1,000 periodic jobs due in the same second: lateness of the last launch",
         "ms",
         GoalDirection::Lower,
         &samples,
         300.0,
-        load,
+        workload,
     );
 }
 
@@ -102,15 +102,15 @@ pub async fn memory_after_gc() {
     .await;
     // The allocator returns freed pages over some seconds.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let load =
+    let workload =
         "resident memory of a durable server, 100 simulated nodes, waves of 5,000, 10 s after the last collection";
-    print_row(
+    print_result(
         "an agent after 50,000 children have run and been collected",
         "MB",
         GoalDirection::Lower,
         &[rss_megabytes(server.pid())],
         60.0,
-        load,
+        workload,
     );
 }
 
@@ -122,13 +122,13 @@ async fn start_cluster() -> (Cluster, SimulatedNodes) {
     (cluster, nodes)
 }
 
-fn parent_job_request(id: &str, block: &str, config: Value) -> Vec<u8> {
+fn parent_job_request(id: &str, block_name: &str, config: Value) -> Vec<u8> {
     let task = json!({
         "Name": "t", "Driver": "raw_exec", "Config": {"command": "/bin/true"},
         "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 1}, "Resources": {"CPU": 1, "MemoryMB": 10},
     });
     let group = json!({"Name": "g", "EphemeralDisk": {"SizeMB": 10}, "Tasks": [task]});
-    let job = json!({"Job": {"ID": id, "Type": "batch", block: config, "TaskGroups": [group]}});
+    let job = json!({"Job": {"ID": id, "Type": "batch", block_name: config, "TaskGroups": [group]}});
     encode_request("PUT", "/v1/jobs", job.to_string().as_bytes())
 }
 

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::footprint::{cpu_nanoseconds, rss_megabytes};
-use super::report::{GoalDirection, percentile, print_row};
+use super::report::{GoalDirection, percentile, print_result};
 
 const ROUNDS: usize = 20;
 /// The timeout of each benchmark step.
@@ -86,9 +86,17 @@ pub async fn failover() {
             cluster.servers[leader].kill();
             cluster.servers[leader].restart().await;
         }
-        let load = "3 servers on this host; the longest gap between two writes of a client that writes continuously";
-        print_row(&format!("{name}, p50"), "ms", GoalDirection::Lower, &samples, median_goal, load);
-        print_row(&format!("{name}, max"), "ms", GoalDirection::Lower, &[percentile(&samples, 1.0)], max_goal, load);
+        let workload =
+            "3 servers on this host; the longest gap between two writes of a client that writes continuously";
+        print_result(&format!("{name}, p50"), "ms", GoalDirection::Lower, &samples, median_goal, workload);
+        print_result(
+            &format!("{name}, max"),
+            "ms",
+            GoalDirection::Lower,
+            &[percentile(&samples, 1.0)],
+            max_goal,
+            workload,
+        );
     }
 }
 
@@ -161,13 +169,24 @@ async fn node_event_throughput(follower: &str, files: TlsFiles) {
         completed += writer.await.expect("no panic");
     }
     let rate = completed as f64 / started_at.elapsed().as_secs_f64();
-    let load =
+    let workload =
         "events of 1 KiB of 1,024 nodes over RPC, mutual TLS everywhere, 3 servers on one disk, all on this host";
-    print_row("1 KiB durable writes through a follower", "writes/s", GoalDirection::Higher, &[rate], 40_000.0, load);
+    print_result(
+        "1 KiB durable writes through a follower",
+        "writes/s",
+        GoalDirection::Higher,
+        &[rate],
+        40_000.0,
+        workload,
+    );
 }
 
 /// Retries a call until it is accepted, since leadership may move on a busy host.
-async fn call_with_retry<Req: Serialize + Sync, Resp: DeserializeOwned>(connection: &dyn Connection, method: Method, request: &Req) -> Resp {
+async fn call_with_retry<Req: Serialize + Sync, Resp: DeserializeOwned>(
+    connection: &dyn Connection,
+    method: Method,
+    request: &Req,
+) -> Resp {
     loop {
         match call(connection, method, request).await {
             Ok(response) => return response,
@@ -202,8 +221,8 @@ async fn job_throughput(follower: &Agent) {
         completed += writer.await.expect("no panic");
     }
     let rate = completed as f64 / started_at.elapsed().as_secs_f64();
-    let load = "jobs of 1 KiB over HTTP, 1,024 in flight, mutual TLS between the 3 servers, all on this host";
-    print_row("jobs of 1 KiB through a follower", "jobs/s", GoalDirection::Higher, &[rate], 5_000.0, load);
+    let workload = "jobs of 1 KiB over HTTP, 1,024 in flight, mutual TLS between the 3 servers, all on this host";
+    print_result("jobs of 1 KiB through a follower", "jobs/s", GoalDirection::Higher, &[rate], 5_000.0, workload);
 }
 
 /// Join time and idle cost of a client in a cluster of 5,000 nodes.
@@ -222,30 +241,37 @@ pub async fn client_join_and_idle_cost() {
         if node["Status"] == "ready" { Ok(()) } else { Err(node["Status"].to_string()) }
     })
     .await;
-    let load = format!("3 servers, {NODES} simulated nodes without gossip, all on this host");
+    let workload = format!("3 servers, {NODES} simulated nodes without gossip, all on this host");
     let join_ms = started_at.elapsed().as_secs_f64() * 1000.0;
-    print_row(
+    print_result(
         "a new client joins a cluster of 5,000 nodes → ready",
         "ms",
         GoalDirection::Lower,
         &[join_ms],
         1000.0,
-        &load,
+        &workload,
     );
     tokio::time::sleep(Duration::from_secs(10)).await;
     let (cpu_before, started) = (cpu_nanoseconds(client.pid()), Instant::now());
     tokio::time::sleep(Duration::from_secs(20)).await;
     let cpu_fraction = (cpu_nanoseconds(client.pid()) - cpu_before) as f64 / started.elapsed().as_nanos() as f64;
-    let load = format!("{load}; over 20 s");
-    print_row(
+    let workload = format!("{workload}; over 20 s");
+    print_result(
         "idle client among 5,000 nodes: CPU",
         "% of a core",
         GoalDirection::Lower,
         &[cpu_fraction * 100.0],
         1.0,
-        &load,
+        &workload,
     );
     let memory = rss_megabytes(client.pid());
-    print_row("idle client among 5,000 nodes: resident memory", "MB", GoalDirection::Lower, &[memory], 30.0, &load);
+    print_result(
+        "idle client among 5,000 nodes: resident memory",
+        "MB",
+        GoalDirection::Lower,
+        &[memory],
+        30.0,
+        &workload,
+    );
     cluster.clients.push(client);
 }

@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
 use super::footprint::pss_megabytes;
-use super::report::{GoalDirection, print_latency_rows, print_row};
+use super::report::{GoalDirection, print_latency_results, print_result};
 use super::tasks::shell_job;
 
 const JOBS: usize = 70;
@@ -51,16 +51,16 @@ pub async fn startup_latency_and_memory() {
             connection.send(&purge).await.expect("a response");
         }
     }
-    let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARMUP_JOBS);
-    print_latency_rows("PUT /v1/jobs to the container running", &samples, 80.0, &load);
+    let workload = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARMUP_JOBS);
+    print_latency_results("PUT /v1/jobs to the container running", &samples, 80.0, &workload);
     let executors = wait_until("the purged containers have exited", || async {
         let children = process::children(agent.pid());
         if children.len() == RUNNING_CONTAINERS { Ok(children) } else { Err(children) }
     })
     .await;
     let sizes: Vec<f64> = executors.into_iter().map(pss_megabytes).collect();
-    let load = format!("{RUNNING_CONTAINERS} containers; the executor, since the launcher has exited");
-    print_row("memory overhead per container (PSS)", "MB", GoalDirection::Lower, &sizes, 1.0, &load);
+    let workload = format!("{RUNNING_CONTAINERS} containers; the executor, since the launcher has exited");
+    print_result("memory overhead per container (PSS)", "MB", GoalDirection::Lower, &sizes, 1.0, &workload);
 }
 
 fn container_job(name: &str, image: &str) -> Value {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 
-use super::report::{GoalDirection, print_latency_rows, print_row};
+use super::report::{GoalDirection, print_latency_results, print_result};
 use super::tasks::shell_job;
 
 async fn put(agent: &Agent, path: &str, body: &Value) {
@@ -65,7 +65,7 @@ pub async fn template_render_latency() {
             samples.push(start.elapsed().as_secs_f64() * 1000.0);
         }
         let name = format!("PUT /v1/var to the rewritten files of {count} tasks");
-        print_row(&name, "ms", GoalDirection::Lower, &samples, goal, &format!("{rounds} changes; wait and splay 0"));
+        print_result(&name, "ms", GoalDirection::Lower, &samples, goal, &format!("{rounds} changes; wait and splay 0"));
     }
 }
 
@@ -88,7 +88,7 @@ pub async fn templated_task_latency() {
         samples.push(start.elapsed().as_secs_f64() * 1000.0);
         agent.ctl(&["job", "stop", "-purge", &name]).await.expect_ok();
     }
-    print_latency_rows(
+    print_latency_results(
         "PUT /v1/jobs to the process running, with a service and a template",
         &samples[10..],
         25.0,
@@ -98,7 +98,7 @@ pub async fn templated_task_latency() {
 
 /// DNS answers per second for a service with ten instances.
 pub async fn dns_throughput() {
-    const WINDOW: usize = 32;
+    const QUERIES_IN_FLIGHT: usize = 32;
     let port = free_port();
     let agent = start_agent(&format!(
         "discovery {{\n  dns_address = \"127.0.0.1:{port}\"\n  consul_api_address = \"off\"\n  task_dns = false\n  systemd_resolved = false\n}}\n"
@@ -114,10 +114,10 @@ pub async fn dns_throughput() {
     for _ in 0..5 {
         let (start, mut answers) = (Instant::now(), 0u32);
         while start.elapsed() < Duration::from_secs(1) {
-            for _ in 0..WINDOW {
+            for _ in 0..QUERIES_IN_FLIGHT {
                 socket.send(query).await.expect("the query is sent");
             }
-            for _ in 0..WINDOW {
+            for _ in 0..QUERIES_IN_FLIGHT {
                 let received = tokio::time::timeout(Duration::from_secs(1), socket.recv(&mut packet)).await;
                 received.expect("an answer in time").expect("a response");
                 // Only answers with records count.
@@ -126,7 +126,7 @@ pub async fn dns_throughput() {
         }
         samples.push(f64::from(answers) / start.elapsed().as_secs_f64());
     }
-    print_row(
+    print_result(
         "DNS answers for a service of 10 instances",
         "/s",
         GoalDirection::Higher,
@@ -183,22 +183,22 @@ pub async fn idle_check_cost() {
     let (first_index, first_ticks) = (applied_index().await, cpu_ticks());
     tokio::time::sleep(Duration::from_secs(20)).await;
     // A tick is a hundredth of a second, so ticks per second are percent of a core.
-    let load = "100 allocations with 20 checks each, for 20 s";
-    print_row(
+    let workload = "100 allocations with 20 checks each, for 20 s";
+    print_result(
         "CPU of 2,000 http checks every 10 s",
         "% of a core",
         GoalDirection::Lower,
         &[(cpu_ticks() - first_ticks) / 20.0],
         10.0,
-        load,
+        workload,
     );
-    print_row(
+    print_result(
         "Raft writes while no check changes",
         "entries",
         GoalDirection::Lower,
         &[applied_index().await - first_index],
         0.0,
-        load,
+        workload,
     );
     check_server.abort();
 }

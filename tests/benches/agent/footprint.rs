@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nomadd_tests::{Agent, process, wait_until};
 use serde_json::json;
 
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 use super::throughput::register_jobs;
 use nomadd_tests::load::http::{Connection, encode_request};
 
@@ -22,7 +22,7 @@ pub async fn idle_agent() {
     let (cpu_before, started) = (cpu_nanoseconds(agent.pid()), Instant::now());
     tokio::time::sleep(Duration::from_secs(15)).await;
     let cpu_fraction = (cpu_nanoseconds(agent.pid()) - cpu_before) as f64 / started.elapsed().as_nanos() as f64;
-    print_row(
+    print_result(
         "idle agent: resident memory",
         "MB",
         GoalDirection::Lower,
@@ -30,7 +30,7 @@ pub async fn idle_agent() {
         30.0,
         "agent -dev, 20 s after its start",
     );
-    print_row("idle agent: CPU", "% of a core", GoalDirection::Lower, &[cpu_fraction * 100.0], 0.2, "over 15 s");
+    print_result("idle agent: CPU", "% of a core", GoalDirection::Lower, &[cpu_fraction * 100.0], 0.2, "over 15 s");
 
     register_jobs(agent.port, 16, PURGED_JOBS, "gone").await;
     let mut connection = Connection::open(agent.port).await.expect("a connection");
@@ -56,14 +56,14 @@ pub async fn idle_agent() {
     .await;
     // The agent checks every five seconds whether the allocator retains much more than is in use.
     tokio::time::sleep(Duration::from_secs(12)).await;
-    let load = "count 0 each, then PUT /v1/system/gc; 12 s later";
-    print_row(
+    let workload = "count 0 each, then PUT /v1/system/gc; 12 s later";
+    print_result(
         "agent after 10,000 jobs registered and purged: resident memory",
         "MB",
         GoalDirection::Lower,
         &[rss_megabytes(agent.pid())],
         40.0,
-        load,
+        workload,
     );
 }
 
@@ -86,7 +86,7 @@ async fn measure_driver(driver: &str, goal: f64) {
     // A development agent's data directory is temporary, so tasks are identified by the job in their environment and by
     // their parents.
     let helpers = wait_until("all tasks run", || async {
-        let tasks: Vec<u32> = process::with_environment("NOMAD_JOB_ID=many\0")
+        let tasks: Vec<u32> = process::pids_with_environment("NOMAD_JOB_ID=many\0")
             .into_iter()
             .filter(|pid| process_name(*pid) == "sleep")
             .collect();
@@ -97,9 +97,9 @@ async fn measure_driver(driver: &str, goal: f64) {
     .await;
     let sizes: Vec<f64> = helpers.iter().map(|pid| pss_megabytes(*pid)).collect();
     let mean = sizes.iter().sum::<f64>() / TASKS as f64;
-    let load = format!("{TASKS} tasks, {} helper processes, mean PSS per task", helpers.len());
-    let row_name = format!("each running {driver} task: memory of all helper processes");
-    print_row(&row_name, "MB", GoalDirection::Lower, &[mean], goal, &load);
+    let workload = format!("{TASKS} tasks, {} helper processes, mean PSS per task", helpers.len());
+    let result_name = format!("each running {driver} task: memory of all helper processes");
+    print_result(&result_name, "MB", GoalDirection::Lower, &[mean], goal, &workload);
 }
 
 fn proc_field(pid: u32, file: &str, key: &str) -> Option<f64> {

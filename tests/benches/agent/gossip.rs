@@ -9,7 +9,7 @@ use nomadd_gossip::hosts::idle_bytes_per_second;
 use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
 use nomadd_tests::wait_until;
 
-use super::report::{GoalDirection, percentile, print_row};
+use super::report::{GoalDirection, percentile, print_result};
 
 const HOSTS: usize = 50;
 /// The time for join broadcasts to finish. Traffic is then counted for `SAMPLE_WINDOW`.
@@ -76,10 +76,10 @@ pub async fn failure_detection_time() {
             }
             samples.push(started_at.elapsed().as_secs_f64());
         }
-        let (name, load) =
+        let (name, workload) =
             ("a host vanishes → down, with its HTTP port unreachable from the servers", "1 server, 12 clients");
-        print_row(&format!("{name}: p50"), "s", GoalDirection::Lower, &samples, 3.0, load);
-        print_row(&format!("{name}: max"), "s", GoalDirection::Lower, &[percentile(&samples, 1.0)], 5.0, load);
+        print_result(&format!("{name}: p50"), "s", GoalDirection::Lower, &samples, 3.0, workload);
+        print_result(&format!("{name}: max"), "s", GoalDirection::Lower, &[percentile(&samples, 1.0)], 5.0, workload);
     });
 }
 
@@ -93,20 +93,20 @@ pub async fn false_positives_under_loss() {
         {
             let before = down_count();
             for client in &clients {
-                client.heal();
+                client.clear_drop_rules();
                 client.drop_incoming("tcp dport 4646");
                 client.drop_incoming(drop_rule);
                 client.drop_outgoing(drop_rule);
             }
             tokio::time::sleep(FAULT_DURATION).await;
-            let load = "8 clients with the HTTP port closed, for 10 s";
-            print_row(
+            let workload = "8 clients with the HTTP port closed, for 10 s";
+            print_result(
                 &format!("false down {name}"),
                 "nodes",
                 GoalDirection::Lower,
                 &[(down_count() - before) as f64],
                 0.0,
-                load,
+                workload,
             );
         }
     });
@@ -142,7 +142,7 @@ pub async fn idle_traffic() {
         };
         let samples: Vec<f64> = sampled_clients.iter().map(read_counter).zip(before).map(rate).collect();
         assert!(samples.iter().all(|rate| *rate > 0.0), "a client does not gossip");
-        print_row(
+        print_result(
             "gossip of an idle client among 50 real hosts",
             "KB/s",
             GoalDirection::Lower,
@@ -152,13 +152,13 @@ pub async fn idle_traffic() {
         );
     });
     let rate = idle_bytes_per_second(5000).expect("the member sees all others as alive") / 1e3;
-    let load = "one real member among 4,999 scripted ones, encrypted, for 10 simulated minutes";
-    print_row(
+    let workload = "one real member among 4,999 scripted ones, encrypted, for 10 simulated minutes";
+    print_result(
         "gossip of an idle client among 5,000 in simulated time",
         "KB/s",
         GoalDirection::Lower,
         &[rate],
         5.0,
-        load,
+        workload,
     );
 }

@@ -10,7 +10,7 @@ use nomadd_tests::Agent;
 use serde_json::json;
 
 use self::server::Vault;
-use super::report::print_latency_rows;
+use super::report::print_latency_results;
 use super::tasks::shell_job;
 
 /// Latency from PUT /v1/jobs until the process runs, with an identity and one Vault secret.
@@ -49,5 +49,5 @@ pub async fn vault_task_latency() {
         agent.ctl(&["job", "stop", "-purge", &name]).await.expect_ok();
     }
     let name = "PUT /v1/jobs to the process running, with an identity and one Vault secret";
-    print_latency_rows(name, &samples[10..], 60.0, "50 jobs; Vault in development mode on loopback");
+    print_latency_results(name, &samples[10..], 60.0, "50 jobs; Vault in development mode on loopback");
 }

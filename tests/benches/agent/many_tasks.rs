@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use nomadd_tests::load::http::{Connection, encode_request};
 use nomadd_tests::{Agent, process};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 use super::tasks::shell_job;
 
 const TASKS: usize = 200;
@@ -17,7 +17,7 @@ const ROUNDS: usize = 5;
 /// Measures from PUT to the last running process, then from a restart after kill -9 until every task reports
 /// statistics.
 pub async fn start_rate_and_adoption_time() {
-    let mut agent = Agent::start(&[], DURABLE_CONFIG).await;
+    let mut agent = Agent::start(&[], PERSISTENT_STATE_CONFIG).await;
     agent.wait_until_node_ready().await;
     let (path, directory) = (agent.path().join("started"), agent.path().display().to_string());
     let mkfifo = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
@@ -42,7 +42,7 @@ pub async fn start_rate_and_adoption_time() {
         let allocations = agent.wait_for_allocations(&name, "all allocations are running", running).await;
         let ids: Vec<&str> = allocations.iter().filter_map(|allocation| allocation["ID"].as_str()).collect();
 
-        let task_pids = || process::with_environment(&directory);
+        let task_pids = || process::pids_with_environment(&directory);
         let pids_before = task_pids();
         agent.kill();
         let started_at = Instant::now();
@@ -68,27 +68,27 @@ pub async fn start_rate_and_adoption_time() {
         agent.wait_until_node_ready().await;
         agent.ctl(&["job", "stop", "-purge", "-detach", &name]).await.expect_ok();
         nomadd_tests::wait_until("all task processes have exited", || async {
-            let remaining = process::with_environment(&directory).len();
+            let remaining = process::pids_with_environment(&directory).len();
             if remaining == 0 { Ok(()) } else { Err(remaining) }
         })
         .await;
     }
-    let load = format!("one job of {TASKS} shells in raw_exec, median of {ROUNDS}");
-    print_row(
+    let workload = format!("one job of {TASKS} shells in raw_exec, median of {ROUNDS}");
+    print_result(
         "200 tasks started by the agent itself, PUT to the last process",
         "1/s",
         GoalDirection::Higher,
         &start_rates,
         300.0,
-        &load,
+        &workload,
     );
-    let load = format!("{TASKS} tasks, each queried for its statistics, median of {ROUNDS}");
-    print_row(
+    let workload = format!("{TASKS} tasks, each queried for its statistics, median of {ROUNDS}");
+    print_result(
         "kill -9 with 200 running tasks, restart to all adopted",
         "ms",
         GoalDirection::Lower,
         &adoption_times,
         1000.0,
-        &load,
+        &workload,
     );
 }

@@ -9,15 +9,15 @@ pub enum GoalDirection {
     Higher,
 }
 
-/// Prints one result, whose value is the median of the samples. `load` describes the workload and setup.
-pub fn print_row(name: &str, unit: &str, better: GoalDirection, samples: &[f64], goal: f64, load: &str) {
-    print_json_line(name, unit, better, samples, percentile(samples, 0.5), goal, load);
+/// Prints one result, whose value is the median of the samples. `workload` describes the workload and setup.
+pub fn print_result(name: &str, unit: &str, better: GoalDirection, samples: &[f64], goal: f64, workload: &str) {
+    print_json_line(name, unit, better, samples, percentile(samples, 0.5), goal, workload);
 }
 
 /// Prints the median against its goal, and the 99th percentile against four times the median.
-pub fn print_latency_rows(name: &str, samples: &[f64], goal: f64, load: &str) {
+pub fn print_latency_results(name: &str, samples: &[f64], goal: f64, workload: &str) {
     let median = percentile(samples, 0.5);
-    print_json_line(&format!("{name}, p50"), "ms", GoalDirection::Lower, samples, median, goal, load);
+    print_json_line(&format!("{name}, p50"), "ms", GoalDirection::Lower, samples, median, goal, workload);
     print_json_line(
         &format!("{name}, p99"),
         "ms",
@@ -25,11 +25,19 @@ pub fn print_latency_rows(name: &str, samples: &[f64], goal: f64, load: &str) {
         samples,
         percentile(samples, 0.99),
         4.0 * median,
-        load,
+        workload,
     );
 }
 
-fn print_json_line(name: &str, unit: &str, better: GoalDirection, samples: &[f64], value: f64, goal: f64, load: &str) {
+fn print_json_line(
+    name: &str,
+    unit: &str,
+    better: GoalDirection,
+    samples: &[f64],
+    value: f64,
+    goal: f64,
+    workload: &str,
+) {
     let round = |value: f64| (value * 1000.0).round() / 1000.0;
     let samples: Vec<f64> = samples.iter().copied().map(round).collect();
     let better = match better {
@@ -39,7 +47,7 @@ fn print_json_line(name: &str, unit: &str, better: GoalDirection, samples: &[f64
     let command = "cargo bench -p nomadd-tests";
     let line = json!({
         "name": name, "unit": unit, "better": better, "samples": samples, "value": round(value), "goal": round(goal),
-        "command": command, "load": load,
+        "command": command, "load": workload,
     });
     println!("{line}");
 }

@@ -8,7 +8,7 @@ use nomadd_tests::load::http::{Connection, encode_request};
 use nomadd_tests::load::simulated::SimulatedNodes;
 use serde_json::json;
 
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 
 const NODES: usize = 100;
 const ALLOCATIONS: u64 = 1_000;
@@ -50,6 +50,6 @@ pub async fn rolling_update() {
         // The first version replaces nothing.
         samples.extend((version > 0).then(|| started_at.elapsed().as_secs_f64()));
     }
-    let load = "one durable server, 100 simulated nodes, max_parallel 50, min_healthy_time 0";
-    print_row("rolling update of 1,000 allocations", "s", GoalDirection::Lower, &samples, 3.0, load);
+    let workload = "one durable server, 100 simulated nodes, max_parallel 50, min_healthy_time 0";
+    print_result("rolling update of 1,000 allocations", "s", GoalDirection::Lower, &samples, 3.0, workload);
 }

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::{DURABLE_CONFIG, binary};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary};
 
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 use super::throughput::register_jobs;
 use nomadd_tests::load::http::Connection;
 
@@ -24,12 +24,19 @@ pub async fn time_to_ready() {
         poll_until(agent.port, "/v1/nodes", |nodes| nodes[0]["Status"] == "ready").await;
         samples.push(started.elapsed().as_secs_f64() * 1000.0);
     }
-    print_row("agent -dev from exec to a ready node", "ms", GoalDirection::Lower, &samples, 100.0, "idle host, median");
+    print_result(
+        "agent -dev from exec to a ready node",
+        "ms",
+        GoalDirection::Lower,
+        &samples,
+        100.0,
+        "idle host, median",
+    );
 }
 
 /// Time from a restart after kill -9 until an agent with 1,000 jobs serves them.
 pub async fn restart_after_kill() {
-    let mut agent = Agent::start(&[], DURABLE_CONFIG).await;
+    let mut agent = Agent::start(&[], PERSISTENT_STATE_CONFIG).await;
     agent.wait_until_node_ready().await;
     register_jobs(agent.port, 16, 1000, "kept").await;
     let mut samples = Vec::new();
@@ -40,7 +47,7 @@ pub async fn restart_after_kill() {
         poll_until(agent.port, "/v1/jobs", |jobs| jobs.as_array().is_some_and(|jobs| jobs.len() == 1000)).await;
         samples.push(started.elapsed().as_secs_f64() * 1000.0);
     }
-    print_row(
+    print_result(
         "kill -9 with 1,000 jobs, restart to serving",
         "ms",
         GoalDirection::Lower,
@@ -64,7 +71,14 @@ pub async fn cli_latency() {
         samples.push(started.elapsed().as_secs_f64() * 1000.0);
         assert!(output.is_ok_and(|output| output.status.success()), "nomadctl job status failed");
     }
-    print_row("nomadctl job status as a process", "ms", GoalDirection::Lower, &samples, 8.0, "10 jobs, median of 40");
+    print_result(
+        "nomadctl job status as a process",
+        "ms",
+        GoalDirection::Lower,
+        &samples,
+        8.0,
+        "10 jobs, median of 40",
+    );
 }
 
 /// Polls `path` until `accepts` returns true for the response.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::report::{GoalDirection, print_latency_rows, print_row};
+use super::report::{GoalDirection, print_latency_results, print_result};
 use nomadd_tests::load::http::{Connection, encode_request};
 
 const JOBS: usize = 120;
@@ -16,18 +16,18 @@ const WARMUP_JOBS: usize = 20;
 
 /// Latency from PUT /v1/jobs to the running process, and to `running` in the API.
 pub async fn raw_exec_latency() {
-    let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARMUP_JOBS);
+    let workload = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARMUP_JOBS);
     let (process_latencies, api_latencies) = measure_driver("raw_exec").await;
-    print_latency_rows("PUT /v1/jobs to the task's process running", &process_latencies, 15.0, &load);
-    print_latency_rows("PUT /v1/jobs to the API reporting running", &api_latencies, 40.0, &load);
+    print_latency_results("PUT /v1/jobs to the task's process running", &process_latencies, 15.0, &workload);
+    print_latency_results("PUT /v1/jobs to the API reporting running", &api_latencies, 40.0, &workload);
 }
 
 /// The same for the exec driver.
 pub async fn exec_latency() {
-    let load =
+    let workload =
         format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARMUP_JOBS);
     let (process_latencies, _) = measure_driver("exec").await;
-    print_latency_rows("PUT /v1/jobs to the process of an exec task running", &process_latencies, 60.0, &load);
+    print_latency_results("PUT /v1/jobs to the process of an exec task running", &process_latencies, 60.0, &workload);
 }
 
 /// Each job's milliseconds until its process ran, and until the API reported it.
@@ -95,7 +95,7 @@ pub async fn batch_duration() {
         watch_until(&mut connection, &path, |value| value["Summary"]["g"]["Complete"] == 200).await;
         samples.push(start.elapsed().as_secs_f64());
     }
-    print_row(
+    print_result(
         "one batch job, count 200, /bin/true: all complete",
         "s",
         GoalDirection::Lower,

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use serde_json::json;
 
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 use nomadd_tests::load::http::{Connection, encode_request_with_token};
 
 const ROUNDS: usize = 3;
@@ -34,8 +34,8 @@ pub async fn read_throughput() {
             connections = reusable;
             samples.push(rate);
         }
-        let load = "64 keep-alive connections, generator on the same cores";
-        print_row(&format!("{name}, 64 connections"), "requests/s", GoalDirection::Higher, &samples, goal, load);
+        let workload = "64 keep-alive connections, generator on the same cores";
+        print_result(&format!("{name}, 64 connections"), "requests/s", GoalDirection::Higher, &samples, goal, workload);
     }
 }
 
@@ -43,10 +43,10 @@ pub async fn read_throughput() {
 pub async fn measure_reads(connections: Vec<Connection>, path: &str, token: &str) -> (f64, Vec<Connection>) {
     let request: Arc<[u8]> = encode_request_with_token(token, "GET", path, b"").into();
     let started = Instant::now();
-    let mut tasks = Vec::new();
+    let mut workers = Vec::new();
     for mut connection in connections {
         let request = request.clone();
-        tasks.push(tokio::spawn(async move {
+        workers.push(tokio::spawn(async move {
             let mut completed = 0_usize;
             while started.elapsed() < ROUND_DURATION {
                 let reply = connection.send(&request).await.expect("a response");
@@ -57,8 +57,8 @@ pub async fn measure_reads(connections: Vec<Connection>, path: &str, token: &str
         }));
     }
     let (mut completed, mut reusable) = (0, Vec::new());
-    for task in tasks {
-        let (count, connection) = task.await.expect("no panic");
+    for worker in workers {
+        let (count, connection) = worker.await.expect("no panic");
         completed += count;
         reusable.push(connection);
     }
@@ -67,7 +67,7 @@ pub async fn measure_reads(connections: Vec<Connection>, path: &str, token: &str
 
 /// Distinct jobs registered durably over 16 connections.
 pub async fn registration_throughput() {
-    let agent = Agent::start(&[], DURABLE_CONFIG).await;
+    let agent = Agent::start(&[], PERSISTENT_STATE_CONFIG).await;
     agent.wait_until_node_ready().await;
     let mut samples = Vec::new();
     for round in 0..ROUNDS {
@@ -77,7 +77,7 @@ pub async fn registration_throughput() {
         send_all(agent.port, 16, requests).await;
         samples.push(10_000.0 / started.elapsed().as_secs_f64());
     }
-    print_row(
+    print_result(
         "distinct jobs registered durably over HTTP",
         "jobs/s",
         GoalDirection::Higher,
@@ -107,18 +107,18 @@ pub fn registration_requests(count: usize, prefix: &str, token: &str) -> Vec<Vec
 /// Sends each request once, spread over `connections` connections.
 pub async fn send_all(port: u16, connections: usize, requests: Vec<Vec<u8>>) {
     let (next, requests) = (Arc::new(AtomicUsize::new(0)), Arc::new(requests));
-    let mut tasks = Vec::new();
+    let mut workers = Vec::new();
     for _ in 0..connections {
         let (next, requests) = (next.clone(), requests.clone());
         let mut connection = Connection::open(port).await.expect("a connection");
-        tasks.push(tokio::spawn(async move {
+        workers.push(tokio::spawn(async move {
             while let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let reply = connection.send(request).await.expect("a response");
                 assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
             }
         }));
     }
-    for task in tasks {
-        task.await.expect("no panic");
+    for worker in workers {
+        worker.await.expect("no panic");
     }
 }

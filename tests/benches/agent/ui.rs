@@ -12,7 +12,7 @@ use nomadd_tests::load::simulated::SimulatedNodes;
 use serde_json::json;
 use tokio::process::Command;
 
-use super::report::{GoalDirection, percentile, print_row};
+use super::report::{GoalDirection, percentile, print_result};
 
 const NODES: usize = 5000;
 const SMALL_JOB_COUNT: usize = 10;
@@ -51,8 +51,8 @@ pub async fn job_list() {
     agent.wait_until_node_ready().await;
     register_jobs(agent.port, 0..SMALL_JOB_COUNT).await;
     let small = measure(&agent, "load").await;
-    print_row("UI: first load, compressed", "KB", GoalDirection::Lower, &small["kilobytes"], 150.0, "the job list");
-    print_row(
+    print_result("UI: first load, compressed", "KB", GoalDirection::Lower, &small["kilobytes"], 150.0, "the job list");
+    print_result(
         "UI: cold load to job list, 10 jobs",
         "s",
         GoalDirection::Lower,
@@ -75,25 +75,39 @@ pub async fn job_list() {
         "{}",
         nodes.counts()
     );
-    let load = "10,000 jobs, 5,000 simulated nodes";
+    let workload = "10,000 jobs, 5,000 simulated nodes";
     let large = measure(&agent, "load").await;
-    print_row("UI: cold load to job list, 10,000 jobs", "s", GoalDirection::Lower, &large["seconds"], 1.5, load);
+    print_result("UI: cold load to job list, 10,000 jobs", "s", GoalDirection::Lower, &large["seconds"], 1.5, workload);
     let change = measure(&agent, "change").await;
-    print_row("UI: PUT job to its row on screen", "ms", GoalDirection::Lower, &change["milliseconds"], 250.0, load);
+    print_result(
+        "UI: PUT job to its row on screen",
+        "ms",
+        GoalDirection::Lower,
+        &change["milliseconds"],
+        250.0,
+        workload,
+    );
 }
 
 /// A log of 10,000 lines a second, followed for a minute.
 pub async fn fast_log() {
     let samples = measure(&Agent::dev().await, "log").await;
-    let load = "10,000 lines/s for 60 s";
+    let workload = "10,000 lines/s for 60 s";
     let peak = percentile(&samples["megabytes"], 1.0);
-    print_row("UI: following a log, peak private memory of the tab", "MB", GoalDirection::Lower, &[peak], 200.0, load);
-    print_row(
+    print_result(
+        "UI: following a log, peak private memory of the tab",
+        "MB",
+        GoalDirection::Lower,
+        &[peak],
+        200.0,
+        workload,
+    );
+    print_result(
         "UI: following a log, longest frame of a second",
         "ms",
         GoalDirection::Lower,
         &samples["pauses"],
         100.0,
-        load,
+        workload,
     );
 }

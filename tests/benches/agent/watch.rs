@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::footprint::{cpu_nanoseconds, rss_megabytes};
-use super::report::{GoalDirection, print_row};
+use super::report::{GoalDirection, print_result};
 use super::throughput::register_jobs;
 use nomadd_tests::load::http::Connection;
 
@@ -22,7 +22,7 @@ const NO_CONNECTION_LIMIT: &str = "limits {\n  http_max_conns_per_client = 0\n}\
 
 /// Blocking queries on 10,000 distinct jobs: memory of each, and the concurrent write rate.
 pub async fn distinct_job_watchers() {
-    let agent = Agent::start(&[], &format!("{DURABLE_CONFIG}{NO_CONNECTION_LIMIT}")).await;
+    let agent = Agent::start(&[], &format!("{PERSISTENT_STATE_CONFIG}{NO_CONNECTION_LIMIT}")).await;
     agent.wait_until_node_ready().await;
     register_jobs(agent.port, 16, WATCHERS, "watched").await;
     // A warm-up round, so that the measured rounds are comparable.
@@ -49,21 +49,29 @@ pub async fn distinct_job_watchers() {
         ratios.push(200.0 * with_watchers / (baseline + next_baseline));
         baseline = next_baseline;
     }
-    let load = "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
-    print_row("write rate with 10,000 blocking queries", "% of without", GoalDirection::Higher, &ratios, 95.0, load);
-    print_row(
+    let workload =
+        "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
+    print_result(
+        "write rate with 10,000 blocking queries",
+        "% of without",
+        GoalDirection::Higher,
+        &ratios,
+        95.0,
+        workload,
+    );
+    print_result(
         "a blocking query: resident memory of the agent",
         "KiB",
         GoalDirection::Lower,
         &[kib_per_watcher],
         8.0,
-        load,
+        workload,
     );
 }
 
 /// 10,000 queries on one list of 100 jobs: time and agent CPU from one write to the last response.
 pub async fn list_watchers() {
-    let agent = Agent::start(&[], &format!("{DURABLE_CONFIG}{NO_CONNECTION_LIMIT}")).await;
+    let agent = Agent::start(&[], &format!("{PERSISTENT_STATE_CONFIG}{NO_CONNECTION_LIMIT}")).await;
     agent.wait_until_node_ready().await;
     register_jobs(agent.port, 8, 100, "listed").await;
     let (mut times, mut cpu_micros_per_response) = (Vec::new(), Vec::new());
@@ -79,15 +87,22 @@ pub async fn list_watchers() {
         times.push(started.elapsed().as_secs_f64() * 1e3);
         cpu_micros_per_response.push((cpu_nanoseconds(agent.pid()) - cpu_before) as f64 / 1e3 / WATCHERS as f64);
     }
-    let load = "10,000 connections wait for /v1/jobs with 100 jobs, one job is registered";
-    print_row("10,000 watchers of one list: change to last response", "ms", GoalDirection::Lower, &times, 2000.0, load);
-    print_row(
+    let workload = "10,000 connections wait for /v1/jobs with 100 jobs, one job is registered";
+    print_result(
+        "10,000 watchers of one list: change to last response",
+        "ms",
+        GoalDirection::Lower,
+        &times,
+        2000.0,
+        workload,
+    );
+    print_result(
         "10,000 watchers of one list: CPU of the agent per response",
         "µs",
         GoalDirection::Lower,
         &cpu_micros_per_response,
         100.0,
-        load,
+        workload,
     );
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use nomadd_volume::csi::wire::{self, Empty, Kind, controller_rpc, node_rpc, plugin_service};
+use nomadd_volume::csi::wire::{self, Empty, EnumValue, controller_rpc, node_rpc, plugin_service};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -107,7 +107,14 @@ async fn route(options: &Options, call: &str, request: http::Request<Incoming>) 
     }
 }
 
-async fn unary<Req, Resp>(options: &Options, request: http::Request<Incoming>, handler: Handler<Req, Resp>) -> http::Response<Body> where Req: prost::Message + Default + 'static, Resp: prost::Message + 'static,
+async fn unary<Req, Resp>(
+    options: &Options,
+    request: http::Request<Incoming>,
+    handler: Handler<Req, Resp>,
+) -> http::Response<Body>
+where
+    Req: prost::Message + Default + 'static,
+    Resp: prost::Message + 'static,
 {
     tonic::server::Grpc::new(tonic_prost::ProstCodec::default()).unary(Transaction(options, handler), request).await
 }
@@ -115,7 +122,9 @@ async fn unary<Req, Resp>(options: &Options, request: http::Request<Incoming>, h
 /// Runs a handler under the lock on the plugin's root directory, and saves its changes only if it succeeds.
 struct Transaction<'a, Req, Resp>(&'a Options, Handler<Req, Resp>);
 
-impl<Req, Resp> tonic::server::UnaryService<Req> for Transaction<'_, Req, Resp> { type Response = Resp; type Future = Ready<Result<tonic::Response<Resp>, Status>>;
+impl<Req, Resp> tonic::server::UnaryService<Req> for Transaction<'_, Req, Resp> {
+    type Response = Resp;
+    type Future = Ready<Result<tonic::Response<Resp>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Req>) -> Self::Future {
         ready(Store::open(self.0).map_err(Status::from).and_then(|mut store| {
@@ -131,9 +140,10 @@ fn plugin_info(_: &mut Store<'_>, _: Empty) -> Result<wire::PluginInfo, Status> 
 }
 
 fn plugin_capabilities(store: &mut Store<'_>, _: Empty) -> Result<wire::PluginCapabilities, Status> {
-    const ONLINE: i32 = 1;
-    let service = |value| wire::PluginCapability { service: Some(Kind { value }), volume_expansion: None };
-    let expansion = wire::PluginCapability { service: None, volume_expansion: Some(Kind { value: ONLINE }) };
+    const ONLINE_EXPANSION: i32 = 1;
+    let service = |value| wire::PluginCapability { service: Some(EnumValue { value }), volume_expansion: None };
+    let expansion =
+        wire::PluginCapability { service: None, volume_expansion: Some(EnumValue { value: ONLINE_EXPANSION }) };
     let mut capabilities = vec![service(plugin_service::CONTROLLER_SERVICE), expansion];
     capabilities.extend(store.options.topology().map(|_| service(plugin_service::VOLUME_ACCESSIBILITY_CONSTRAINTS)));
     Ok(wire::PluginCapabilities { capabilities })
@@ -152,6 +162,6 @@ fn node_info(store: &mut Store<'_>, _: Empty) -> Result<wire::NodeInfo, Status> 
 }
 
 fn capabilities(values: impl IntoIterator<Item = i32>) -> wire::ServiceCapabilities {
-    let capability = |value| wire::ServiceCapability { rpc: Some(Kind { value }) };
+    let capability = |value| wire::ServiceCapability { rpc: Some(EnumValue { value }) };
     wire::ServiceCapabilities { capabilities: values.into_iter().map(capability).collect() }
 }

@@ -47,7 +47,7 @@ impl TestNode {
         command.arg("--root").arg(self.path("provider")).arg("--endpoint").arg(&socket).args(arguments);
         self.process = Some(command.spawn().unwrap());
         let client = CsiClient::new(socket);
-        until(async || fingerprint(&client, PluginKind::Monolith, None).await.is_ok()).await;
+        wait_until(async || fingerprint(&client, PluginKind::Monolith, None).await.is_ok()).await;
         client
     }
 
@@ -101,7 +101,7 @@ impl Drop for TestNode {
     }
 }
 
-async fn until(mut condition: impl AsyncFnMut() -> bool) {
+async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition().await {
         assert!(Instant::now() < deadline, "the condition was not met in time");
@@ -187,7 +187,7 @@ async fn an_unpublish_does_not_overtake_a_cancelled_publish() {
     let claim = node.claim(ALLOC_A, &volume).await;
     tokio::select! {
         result = publisher.publish(claim) => panic!("{result:?}"),
-        () = until(async || node.call_count("NodePublishVolume") == 1) => {}
+        () = wait_until(async || node.call_count("NodePublishVolume") == 1) => {}
     }
     assert!(tokio::time::timeout(Duration::from_millis(200), publisher.unpublish(ALLOC_A)).await.is_err());
     assert_eq!(node.call_count("NodeUnpublishVolume"), 0);

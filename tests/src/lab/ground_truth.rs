@@ -10,7 +10,7 @@ use crate::process;
 /// twice.
 pub fn running_allocations(lab_id: &str, job: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
-    for pid in process::with_environment(lab_id) {
+    for pid in process::pids_with_environment(lab_id) {
         let env_var = |name| process::env_var(pid, name);
         if env_var("LAB").as_deref() != Some(lab_id) || env_var("NOMAD_JOB_ID").as_deref() != Some(job) {
             continue;
@@ -28,12 +28,12 @@ pub fn running_allocations(lab_id: &str, job: &str) -> Vec<(String, String)> {
 
 /// The starts that tasks recorded: allocation ID, allocation name, host.
 #[derive(Clone, Debug, Default)]
-pub struct StartLog(Vec<(String, String, String)>);
+pub struct TaskStartLog(Vec<(String, String, String)>);
 
-impl StartLog {
+impl TaskStartLog {
     /// Reads the records.
-    pub fn read(shared: &Path) -> Self {
-        let text = std::fs::read_to_string(shared.join("starts")).unwrap_or_default();
+    pub fn read(shared_dir: &Path) -> Self {
+        let text = std::fs::read_to_string(shared_dir.join("starts")).unwrap_or_default();
         let parse_line = |line: &str| {
             let mut fields = line.split(' ').map(str::to_owned);
             Some((fields.next()?, fields.next()?, fields.next()?))

@@ -58,8 +58,8 @@ pub struct Host {
 }
 
 impl Host {
-    pub(super) fn boot(lab: &Path, name: &str, number: u8) -> Self {
-        let directory = lab.join(name);
+    pub(super) fn boot(lab_dir: &Path, name: &str, number: u8) -> Self {
+        let directory = lab_dir.join(name);
         std::fs::create_dir(&directory).expect("host names are unique");
         let binaries = binary("nomadd");
         let mut init = Command::new("unshare")
@@ -234,7 +234,7 @@ impl Host {
         .await
     }
     /// Waits until joining the server at an address fails with this message.
-    pub async fn until_join_fails(&self, address: &str, message: &str) {
+    pub async fn wait_until_join_fails(&self, address: &str, message: &str) {
         wait_until("the join is rejected", || async {
             let output = self.ctl(&["server", "join", address]).await;
             if output.code == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
@@ -278,7 +278,7 @@ impl Host {
         self.sh(&format!("nft 'add rule inet cut {direction} {interface_match} eth0 {match_expr} drop'"));
     }
     /// Removes all packet filter rules.
-    pub fn heal(&self) {
+    pub fn clear_drop_rules(&self) {
         self.sh("nft flush ruleset");
     }
 

@@ -4,7 +4,7 @@
 use nomadd_api::Request;
 use serde_json::{Value, json};
 
-use super::ground_truth::{StartLog, running_allocations};
+use super::ground_truth::{TaskStartLog, running_allocations};
 use super::{Host, Lab};
 use crate::wait::wait_until;
 
@@ -18,9 +18,9 @@ pub const CLIENT_CONFIG: &str =
 
 /// The configuration of a server with the given `bootstrap_expect`. `extra` goes into its `server` block, `top_level`
 /// outside it.
-pub fn server_config(name: &str, expect: usize, extra: &str, top_level: &str) -> String {
+pub fn server_config(name: &str, bootstrap_expect: usize, extra: &str, top_level: &str) -> String {
     format!(
-        "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top_level}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{extra}}}\n"
+        "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top_level}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {bootstrap_expect}\n{extra}}}\n"
     )
 }
 
@@ -200,8 +200,8 @@ impl LabCluster {
         }
     }
     /// The task starts recorded so far.
-    pub fn start_log(&self) -> StartLog {
-        StartLog::read(&self.lab.shared_dir())
+    pub fn start_log(&self) -> TaskStartLog {
+        TaskStartLog::read(&self.lab.shared_dir())
     }
 }
 

@@ -54,7 +54,7 @@ pub struct SystemdHost {
 impl SystemdHost {
     /// Boots a host with the next address and waits until systemd reports that it is running.
     pub async fn boot(lab: &Lab, name: &str) -> Self {
-        let (number, directory) = (lab.next_number(), lab.directory().join(name));
+        let (number, directory) = (lab.next_host_number(), lab.directory().join(name));
         for part in ["", "disk", "root", "own"] {
             std::fs::create_dir(directory.join(part)).expect("host names are unique");
         }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::LabCluster;
-use super::ground_truth::StartLog;
+use super::ground_truth::TaskStartLog;
 use super::lab_cluster::{job, json_string, put_request};
 use crate::wait::wait_until;
 
@@ -28,30 +28,30 @@ struct WriteLog {
     namespaces: BTreeSet<String>,
     jobs: BTreeSet<String>,
     /// The newest value of the namespace that is overwritten repeatedly.
-    newest: u64,
+    last_overwrite: u64,
     /// Unacknowledged writes. They may still be applied, even after later ones.
     unacknowledged: BTreeSet<u64>,
     failures: Vec<String>,
 }
 
 /// A writer in the background.
-pub struct Writer {
+pub struct BackgroundWriter {
     log: Arc<Mutex<WriteLog>>,
     stopped: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<()>>,
+    workers: Vec<JoinHandle<()>>,
 }
 
-impl Writer {
+impl BackgroundWriter {
     /// Starts writing.
     pub fn start(cluster: &LabCluster) -> Self {
         let (log, stopped) = (Arc::<Mutex<WriteLog>>::default(), Arc::<AtomicBool>::default());
         let sequence = Arc::<AtomicU64>::default();
-        let tasks = (0..WORKERS).map(|worker| {
+        let workers = (0..WORKERS).map(|worker| {
             let servers: Vec<Client> = cluster.servers.iter().map(|server| server.api_at(4646)).collect();
             let (lab_id, sequence) = (cluster.lab.id(), sequence.clone());
             tokio::spawn(Self::write_loop(servers, lab_id, worker, sequence, log.clone(), stopped.clone()))
         });
-        Self { tasks: tasks.collect(), log, stopped }
+        Self { workers: workers.collect(), log, stopped }
     }
 
     async fn write_loop(
@@ -80,7 +80,7 @@ impl Writer {
                     Ok(Ok(_)) => match kind {
                         WriteKind::Namespace(name) => drop(log.namespaces.insert(name)),
                         WriteKind::Job(name) => drop(log.jobs.insert(name)),
-                        WriteKind::Overwrite => log.newest = number,
+                        WriteKind::Overwrite => log.last_overwrite = number,
                     },
                     Ok(Err(error)) => {
                         log.failures.push(format!("{number} at s{}: {error}", server_index % servers.len() + 1))
@@ -107,7 +107,7 @@ impl Writer {
         self.with_log(|log| log.failures.clone())
     }
     /// Waits for another acknowledgement, which shows that the cluster accepts writes.
-    pub async fn until_acknowledged(&self) {
+    pub async fn wait_for_acknowledged_writes(&self) {
         let (initial_count, initial_failures) = (self.acknowledged_count(), self.failures().len());
         wait_until("a write is acknowledged", || async {
             if self.acknowledged_count() > initial_count + 3 {
@@ -122,8 +122,8 @@ impl Writer {
     /// Checks that every running server has all acknowledged writes, and that each batch job ran once, or again only
     /// after its host was disconnected.
     pub async fn verify(&self, cluster: &LabCluster) {
-        let (namespaces, jobs, newest, unacknowledged) =
-            self.with_log(|log| (log.namespaces.clone(), log.jobs.clone(), log.newest, log.unacknowledged.clone()));
+        let (namespaces, jobs, last_overwrite, unacknowledged) = self
+            .with_log(|log| (log.namespaces.clone(), log.jobs.clone(), log.last_overwrite, log.unacknowledged.clone()));
         for server in cluster.running_servers() {
             let response = wait_until("the namespaces are listed", || server.get("/v1/namespaces")).await;
             let present: BTreeSet<String> =
@@ -134,7 +134,11 @@ impl Writer {
             let value =
                 value.and_then(|namespace| namespace["Description"].as_str()?.parse::<u64>().ok()).unwrap_or_default();
             let is_late_write = unacknowledged.contains(&value);
-            assert!(value >= newest || is_late_write, "{} shows {value}, and {newest} was acknowledged", server.name());
+            assert!(
+                value >= last_overwrite || is_late_write,
+                "{} shows {value}, and {last_overwrite} was acknowledged",
+                server.name()
+            );
             wait_until("all batch jobs are done", || async {
                 let response = server.get("/v1/jobs?prefix=once-").await?;
                 let done = response.as_array().into_iter().flatten().filter(|job| job["Status"] == "dead");
@@ -148,7 +152,7 @@ impl Writer {
             })
             .await;
         }
-        let starts = StartLog::read(&cluster.lab.shared_dir());
+        let starts = TaskStartLog::read(&cluster.lab.shared_dir());
         for job in &jobs {
             let hosts = starts.hosts_for(job);
             assert!(!hosts.is_empty(), "{job} never ran");
@@ -161,8 +165,8 @@ impl Writer {
     /// Stops writing, verifies, and returns the number of acknowledged writes and the failures.
     pub async fn finish(mut self, cluster: &LabCluster) -> (usize, Vec<String>) {
         self.stopped.store(true, Ordering::Relaxed);
-        for task in std::mem::take(&mut self.tasks) {
-            task.await.expect("the writer exits cleanly");
+        for worker in std::mem::take(&mut self.workers) {
+            worker.await.expect("the writer exits cleanly");
         }
         self.verify(cluster).await;
         (self.acknowledged_count(), self.failures())
@@ -193,7 +197,7 @@ fn next_write(lab_id: &str, number: u64, worker: usize) -> (WriteKind, Request) 
     (WriteKind::Namespace(name), request)
 }
 
-impl Drop for Writer {
+impl Drop for BackgroundWriter {
     fn drop(&mut self) {
         self.stopped.store(true, Ordering::Relaxed);
     }

@@ -21,7 +21,7 @@ pub struct Scale {
     /// The number of jobs, alternately service and batch.
     pub jobs: usize,
     /// Allocations of each job.
-    pub count: usize,
+    pub allocations_per_job: usize,
     /// The timeout of each phase.
     pub timeout: Duration,
 }
@@ -39,13 +39,13 @@ impl Scale {
         Self {
             nodes: number("NODES", self.nodes),
             jobs: number("JOBS", self.jobs),
-            count: number("COUNT", self.count),
+            allocations_per_job: number("COUNT", self.allocations_per_job),
             timeout: Duration::from_secs(number("LIMIT", self.timeout.as_secs() as usize) as u64),
         }
     }
     /// How many allocations there will be.
     pub fn allocations(&self) -> usize {
-        self.jobs * self.count
+        self.jobs * self.allocations_per_job
     }
 }
 
@@ -107,7 +107,7 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
     let pids: Vec<u32> = cluster.servers.iter().map(Agent::pid).collect();
     let before: Vec<ProcessUsage> = pids.iter().chain([&nodes.pid()]).map(|pid| ProcessUsage::sample(*pid)).collect();
     let (initial_term, initial_sync_counts) =
-        (term(&cluster.servers[leader]).await, log_sync_counts(&cluster.servers).await);
+        (raft_term(&cluster.servers[leader]).await, log_sync_counts(&cluster.servers).await);
     let load_started_at = Instant::now();
     let registration =
         tokio::spawn(register_jobs(cluster.servers[leader].host.clone(), cluster.servers[leader].port, scale));
@@ -172,7 +172,7 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
     let max_rss_growth = costs[..3].iter().map(|cost| cost.resident_bytes).max().unwrap_or(0);
     outcome.rss_bytes_per_allocation = max_rss_growth as f64 / allocation_count as f64;
     let current_leader = cluster.leader().await;
-    outcome.elections = term(&cluster.servers[current_leader]).await.saturating_sub(initial_term);
+    outcome.elections = raft_term(&cluster.servers[current_leader]).await.saturating_sub(initial_term);
     let sync_deltas: Vec<String> = log_sync_counts(&cluster.servers)
         .await
         .iter()
@@ -198,14 +198,14 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
         outcome.running_after_restart
     ));
     let wait_started = Instant::now();
-    until_idle(&nodes, &server_pids(&cluster), scale.timeout).await;
+    wait_until_idle(&nodes, &server_pids(&cluster), scale.timeout).await;
     report(&format!(
         "the nodes have resynchronised their allocations {:.1} s after that",
         wait_started.elapsed().as_secs_f64()
     ));
     let leader = cluster.leader().await;
     measure_follower_restart(&mut cluster.servers[(leader + 1) % 3], &report).await;
-    until_idle(&nodes, &server_pids(&cluster), scale.timeout).await;
+    wait_until_idle(&nodes, &server_pids(&cluster), scale.timeout).await;
     measure_snapshot(&cluster.servers[leader], &report).await;
     outcome.running_after_restore = running_per_server(&cluster, outcome.allocations, scale.timeout).await;
     report(&format!("running, after the snapshot was restored: {:?}", outcome.running_after_restore));
@@ -217,7 +217,7 @@ fn server_pids(cluster: &Cluster) -> Vec<u32> {
 }
 
 /// Waits until nothing is sent to the nodes and the servers are nearly idle.
-async fn until_idle(nodes: &SimulatedNodes, pids: &[u32], timeout: Duration) {
+async fn wait_until_idle(nodes: &SimulatedNodes, pids: &[u32], timeout: Duration) {
     const POLL_INTERVAL: Duration = Duration::from_secs(2);
     let started_at = Instant::now();
     let sample =
@@ -288,17 +288,18 @@ static MAX_READ_MICROS: AtomicUsize = AtomicUsize::new(0);
 /// Registers the jobs over a few persistent connections.
 async fn register_jobs(host: String, port: u16, scale: Scale) -> Result<(), String> {
     let next = Arc::new(AtomicUsize::new(0));
-    let mut tasks = tokio::task::JoinSet::new();
+    let mut senders = tokio::task::JoinSet::new();
     for _ in 0..4 {
         let (next, host) = (Arc::clone(&next), host.clone());
-        tasks.spawn(async move {
+        senders.spawn(async move {
             let mut connection = Connection::open_at(&host, port).await.map_err(|error| error.to_string())?;
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= scale.jobs {
                     return Ok(());
                 }
-                let request = encode_request("PUT", "/v1/jobs", job(number, scale.count).to_string().as_bytes());
+                let request =
+                    encode_request("PUT", "/v1/jobs", job(number, scale.allocations_per_job).to_string().as_bytes());
                 loop {
                     let reply = connection.send(&request).await.map_err(|error| error.to_string())?;
                     if reply.status == 200 {
@@ -313,7 +314,7 @@ async fn register_jobs(host: String, port: u16, scale: Scale) -> Result<(), Stri
             }
         });
     }
-    while let Some(result) = tasks.join_next().await {
+    while let Some(result) = senders.join_next().await {
         result.map_err(|error| error.to_string())??;
     }
     Ok(())
@@ -363,7 +364,7 @@ async fn running_per_server(cluster: &Cluster, expected: usize, timeout: Duratio
 }
 
 /// The Raft term.
-pub async fn term(server: &Agent) -> u64 {
+pub async fn raft_term(server: &Agent) -> u64 {
     let health = try_get(server, "/v1/operator/autopilot/health?stale=true").await.unwrap_or_default();
     health["Servers"].as_array().into_iter().flatten().filter_map(|entry| entry["LastTerm"].as_u64()).max().unwrap_or(0)
 }

@@ -161,7 +161,7 @@ impl SimulatedNode {
         }
     }
 
-    async fn until_registered(&self) {
+    async fn wait_until_registered(&self) {
         let mut registered = self.registration_count.subscribe();
         // The sender lives as long as the node.
         let _ignored = registered.wait_for(|count| *count > 0).await;
@@ -169,7 +169,7 @@ impl SimulatedNode {
 
     /// Receives the allocations that servers push.
     pub async fn watch_allocations(self: Arc<Self>) {
-        self.until_registered().await;
+        self.wait_until_registered().await;
         loop {
             let known_allocations = self.state().allocations.values().cloned().collect();
             let (node_id, secret) = (self.id, self.secret);
@@ -240,7 +240,7 @@ impl SimulatedNode {
 
     /// Sends allocation updates to the servers, one batch at a time.
     pub async fn send_updates(self: Arc<Self>) {
-        self.until_registered().await;
+        self.wait_until_registered().await;
         loop {
             let changed = self.updates_queued.notified();
             let updates: Vec<_> = {
@@ -267,7 +267,7 @@ impl SimulatedNode {
     /// Holds the control stream, on which servers send requests to a node. It ignores requests to open a tunnel to the
     /// node's HTTP API, since the node has none.
     pub async fn hold_control_stream(self: Arc<Self>) {
-        self.until_registered().await;
+        self.wait_until_registered().await;
         let Ok(request) = encode(&NodeControlRequest { node_id: self.id, secret: self.secret }) else { return };
         loop {
             if let Ok(mut commands) = self.servers.subscribe(Method::NodeControl, request.clone()).await {

@@ -57,10 +57,10 @@ pub fn debian_vm_config(files: &Path, work_dir: &Path) -> VmConfig {
         initrd,
         kernel_args: String::new(),
         memory_mib: MEMORY_MIB,
-        disks: Vec::new(),
-        images: vec![root_image, steps_image],
+        disk_sockets: Vec::new(),
+        disk_images: vec![root_image, steps_image],
         processors: 2,
-        reboot: OnReboot::Restart,
+        on_reboot: OnReboot::Restart,
         port_forwards: Vec::new(),
     }
 }

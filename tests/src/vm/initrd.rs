@@ -114,11 +114,11 @@ impl Initrd {
         // Inode, mode, uid, gid, link count, mtime, size, dev (major, minor), rdev (major, minor), name length,
         // checksum. Inodes may be equal as long as nothing has two links.
         let fields = [0, mode as usize, 0, 0, 1, 0, content.len(), 0, 0, 0, 0, name.len() + 1, 0];
-        let mut head = String::from("070701");
+        let mut header = String::from("070701");
         for field in fields {
-            let _written = write!(head, "{field:08x}");
+            let _written = write!(header, "{field:08x}");
         }
-        self.archive.extend_from_slice(head.as_bytes());
+        self.archive.extend_from_slice(header.as_bytes());
         self.archive.extend_from_slice(name.as_bytes());
         self.archive.push(0);
         self.pad();

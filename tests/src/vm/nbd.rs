@@ -106,9 +106,9 @@ fn handshake(input: &mut impl Read, output: &mut impl Write, size: u64) -> io::R
         let length = read_u32(input)?;
         let _option_data = read_vec(input, length)?;
         let mut reply = |kind: u32, data: &[u8]| {
-            let head = [&OPTION_REPLY_MAGIC.to_be_bytes()[..], &option.to_be_bytes(), &kind.to_be_bytes()].concat();
+            let header = [&OPTION_REPLY_MAGIC.to_be_bytes()[..], &option.to_be_bytes(), &kind.to_be_bytes()].concat();
             let length = u32::try_from(data.len()).map_err(io::Error::other)?;
-            output.write_all(&[&head, &length.to_be_bytes()[..], data].concat())
+            output.write_all(&[&header, &length.to_be_bytes()[..], data].concat())
         };
         match option {
             OPT_GO => {

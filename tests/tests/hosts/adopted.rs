@@ -8,7 +8,7 @@ use nomadd_tests::lab::{Lab, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
-use super::units::{boot, job, register, until_status};
+use super::units::{boot_with_agent, job, register, wait_for_alloc_status};
 
 const AGENT_CONFIG: &str = r#"server {
   enabled = true
@@ -89,7 +89,7 @@ fn adopted_tasks_of_every_driver_support_all_operations() {
 }
 
 async fn adopted_task_operations(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let registry = Registry::start_in(host.netns_path()).await;
     let image = registry.push("eats:1", "", &[]);
     host.run(&["python3", "-c", MAKE_JAR_SCRIPT]).await.expect_ok();
@@ -117,7 +117,7 @@ async fn adopted_task_operations(lab: Lab) {
     }
     let mut ids = Vec::new();
     for (driver, ..) in &tasks {
-        ids.push(until_status(&host, driver, "running").await["ID"].as_str().unwrap().to_owned());
+        ids.push(wait_for_alloc_status(&host, driver, "running").await["ID"].as_str().unwrap().to_owned());
     }
     let units = host.task_units().await;
     host.kill_agent().await;
@@ -161,7 +161,7 @@ async fn adopted_task_operations(lab: Lab) {
             if matches!(output.code, 0 | 137) { Ok(()) } else { Err(output) }
         })
         .await;
-        let failed = until_status(&host, driver, "failed").await;
+        let failed = wait_for_alloc_status(&host, driver, "failed").await;
         assert!(failed["TaskStates"]["t"]["Events"].to_string().contains("OOM Killed"), "{driver}: {failed}");
     }
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use nomadd_api::Request;
 use nomadd_tests::lab::{Host, Lab, LabCluster, with_lab};
 use nomadd_tests::load::simulated::SimulatedNodes;
-use nomadd_tests::wait::until_with_timeout;
+use nomadd_tests::wait::wait_until_with_timeout;
 use serde_json::{Value, json};
 
-use super::network::assert_stable_for;
-use super::task_benchmarks::print_row;
+use super::network::assert_nodes_stay_ready_for;
+use super::task_benchmarks::print_result;
 
 const ROUNDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,10 +46,10 @@ async fn failure_detection(lab: Lab, simulated_nodes: usize) {
         let path = format!("/v1/node/{}?stale", node["ID"].as_str().unwrap());
         cluster.lab.set_link(client, false);
         let started_at = Instant::now();
-        until_node_status(server, &path, "down").await;
+        wait_for_node_status(server, &path, "down").await;
         durations.push(started_at.elapsed().as_secs_f64());
         let started_at = Instant::now();
-        until_with_timeout(TIMEOUT, "the replacement runs", || async {
+        wait_until_with_timeout(TIMEOUT, "the replacement runs", || async {
             let starts = cluster.start_log().count_for(&name);
             if starts == 2 { Ok(()) } else { Err(starts) }
         })
@@ -57,11 +57,11 @@ async fn failure_detection(lab: Lab, simulated_nodes: usize) {
         replacement_durations.push(started_at.elapsed().as_secs_f64());
         let _: Value = server.call(Request::delete(format!("/v1/job/{name}"))).await.unwrap();
         cluster.lab.set_link(client, true);
-        until_node_status(server, &path, "ready").await;
+        wait_for_node_status(server, &path, "ready").await;
     }
-    let row_name = format!("one of {} nodes vanishes → down", simulated_nodes + ROUNDS);
-    print_p50_and_max(&row_name, durations, [3.0, 5.0]);
-    print_p50_and_max(&format!("{row_name} → its task's replacement runs"), replacement_durations, [1.0, 1.0]);
+    let result_name = format!("one of {} nodes vanishes → down", simulated_nodes + ROUNDS);
+    print_p50_and_max(&result_name, durations, [3.0, 5.0]);
+    print_p50_and_max(&format!("{result_name} → its task's replacement runs"), replacement_durations, [1.0, 1.0]);
 }
 
 /// Runs a service of one task that prefers one host and may also run on another. The constraint checks every node's
@@ -82,8 +82,8 @@ async fn run_service_with_affinity(cluster: &LabCluster, name: &str, preferred: 
 /// Prints two results: the median and the maximum of durations in seconds.
 fn print_p50_and_max(name: &str, durations: Vec<f64>, [median_goal, max_goal]: [f64; 2]) {
     let longest = durations.iter().copied().fold(0.0, f64::max);
-    print_row(&format!("{name}, p50"), "s", "lower", durations, median_goal);
-    print_row(&format!("{name}, max"), "s", "lower", vec![longest], max_goal);
+    print_result(&format!("{name}, p50"), "s", "lower", durations, median_goal);
+    print_result(&format!("{name}, max"), "s", "lower", vec![longest], max_goal);
 }
 
 /// Adds `count` simulated nodes.
@@ -95,8 +95,8 @@ async fn start_simulated_nodes(cluster: &LabCluster, count: usize) -> SimulatedN
     nodes
 }
 
-async fn until_node_status(server: &Host, path: &str, expected: &str) {
-    until_with_timeout(TIMEOUT, "the node has the expected status", || async {
+async fn wait_for_node_status(server: &Host, path: &str, expected: &str) {
+    wait_until_with_timeout(TIMEOUT, "the node has the expected status", || async {
         let node = server.get(path).await?;
         if node["Status"] == expected { Ok(()) } else { Err(format!("{} is not {expected}", node["Status"])) }
     })
@@ -111,8 +111,8 @@ fn measured_false_positives_with_50_nodes_at_ten_percent_loss() {
         for host in cluster.hosts() {
             host.drop_incoming("numgen random mod 10 0");
         }
-        assert_stable_for(&cluster, Duration::from_secs(600)).await;
-        print_row("50 nodes, 10 % loss, 10 minutes: false `down`", "nodes", "lower", vec![0.0], 0.0);
+        assert_nodes_stay_ready_for(&cluster, Duration::from_secs(600)).await;
+        print_result("50 nodes, 10 % loss, 10 minutes: false `down`", "nodes", "lower", vec![0.0], 0.0);
     });
 }
 
@@ -133,12 +133,12 @@ async fn leader_partition(lab: Lab) {
         cluster.servers[leader].drop_incoming("ip saddr 10.77.0.0/24");
         cluster.servers[leader].drop_outgoing("ip daddr 10.77.0.0/24");
         let started_at = Instant::now();
-        until_with_timeout(TIMEOUT, "a write is accepted", || async {
+        wait_until_with_timeout(TIMEOUT, "a write is accepted", || async {
             follower.call::<Option<Value>>(Request::put("/v1/namespace").json(&body).unwrap()).await
         })
         .await;
         durations.push(started_at.elapsed().as_secs_f64());
-        cluster.servers[leader].heal();
+        cluster.servers[leader].clear_drop_rules();
     }
     print_p50_and_max("leader's packets dropped → a write through a follower", durations, [2.0, 2.0]);
 }
@@ -162,5 +162,5 @@ async fn idle_traffic(lab: Lab) {
     let before = total_bytes();
     tokio::time::sleep(SAMPLE_WINDOW).await;
     let rate = (total_bytes() - before) as f64 / 1000.0 / SAMPLE_WINDOW.as_secs_f64();
-    print_row("idle client among 5,000 nodes: traffic", "KB/s", "lower", vec![rate], 5.0);
+    print_result("idle client among 5,000 nodes: traffic", "KB/s", "lower", vec![rate], 5.0);
 }

@@ -56,7 +56,7 @@ async fn register(host: &Host, job: &Value) {
 }
 
 /// Waits until the newest allocation of a group satisfies a predicate, and returns it.
-async fn until_allocation(
+async fn wait_for_allocation(
     host: &Host,
     job: &str,
     group: &str,
@@ -80,7 +80,7 @@ fn is_running(allocation: &Value) -> bool {
 }
 
 /// Waits until a connection from outside the host to its port receives the greeting.
-async fn until_receives(host: &Host, port: u16, greeting: &str) {
+async fn wait_for_greeting(host: &Host, port: u16, greeting: &str) {
     let url = format!("http://{}:{port}/", host.address());
     wait_until(&format!("{url} returns {greeting}"), || async {
         let output =
@@ -104,7 +104,7 @@ fn leftovers(host: &Host) -> String {
     host.sh(&format!("{{ {}; }} 2>/dev/null; true", commands.join("; ")))
 }
 
-async fn until_clean(host: &Host) {
+async fn wait_until_clean(host: &Host) {
     wait_until("the networks are cleaned up", || async {
         let remaining = leftovers(host);
         if remaining.is_empty() { Ok(()) } else { Err(format!("{remaining}\n{}", host.log("agent"))) }
@@ -132,12 +132,12 @@ async fn bridge_isolation(lab: Lab) {
         group(&lab, "inner", &json!({ "Mode": "bridge" }), &greeter_config("127.0.0.1", "80", "third")),
     ];
     register(&host, &job("web", &groups)).await;
-    let first = until_allocation(&host, "web", "fixed", "runs", is_running).await;
-    let second = until_allocation(&host, "web", "drawn", "runs", is_running).await;
-    let third = until_allocation(&host, "web", "inner", "runs", is_running).await;
-    until_receives(&host, 8080, "first").await;
+    let first = wait_for_allocation(&host, "web", "fixed", "runs", is_running).await;
+    let second = wait_for_allocation(&host, "web", "drawn", "runs", is_running).await;
+    let third = wait_for_allocation(&host, "web", "inner", "runs", is_running).await;
+    wait_for_greeting(&host, 8080, "first").await;
     let dynamic_port = second["AllocatedResources"]["Shared"]["Ports"][0]["Value"].as_u64().unwrap();
-    until_receives(&host, u16::try_from(dynamic_port).unwrap(), "second").await;
+    wait_for_greeting(&host, u16::try_from(dynamic_port).unwrap(), "second").await;
 
     let address = first["NetworkStatus"]["Address"].as_str().unwrap().to_owned();
     assert!(address.starts_with("172.26.") && first["NetworkStatus"]["InterfaceName"] == "eth0", "{first}");
@@ -171,14 +171,14 @@ async fn bridge_isolation(lab: Lab) {
 
     // The agent is killed; its networks keep working, and the next agent adopts them.
     host.kill_agent("agent");
-    until_receives(&host, 8080, "first").await;
+    wait_for_greeting(&host, 8080, "first").await;
     host.start_agent("agent", "-config=/tmp/agent.hcl");
-    let adopted = until_allocation(&host, "web", "fixed", "runs", is_running).await;
+    let adopted = wait_for_allocation(&host, "web", "fixed", "runs", is_running).await;
     assert_eq!((id(&adopted), &adopted["NetworkStatus"]), (id(&first), &first["NetworkStatus"]));
-    until_receives(&host, 8080, "first").await;
+    wait_for_greeting(&host, 8080, "first").await;
     let node_id = host.get("/v1/nodes").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     host.ctl(&["alloc", "restart", &id(&first)]).await.expect_ok();
-    until_receives(&host, 8080, "first").await;
+    wait_for_greeting(&host, 8080, "first").await;
     let node = host.get(&format!("/v1/node/{node_id}")).await.unwrap();
     let modes: Vec<_> =
         node["NodeResources"]["Networks"].as_array().unwrap().iter().map(|n| n["Mode"].clone()).collect();
@@ -190,7 +190,7 @@ async fn bridge_isolation(lab: Lab) {
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
     .await;
-    until_clean(&host).await;
+    wait_until_clean(&host).await;
 }
 
 #[test]
@@ -245,8 +245,8 @@ async fn hostname_and_dns(lab: Lab) {
     let mut group = group(&lab, "g", &network, &greeter_config("", "${NOMAD_PORT_http}", "isolated"));
     group["Tasks"][0]["Driver"] = json!("exec");
     register(&host, &job("web", &[group])).await;
-    let allocation = until_allocation(&host, "web", "g", "runs", is_running).await;
-    until_receives(&host, 8081, "isolated").await;
+    let allocation = wait_for_allocation(&host, "web", "g", "runs", is_running).await;
+    wait_for_greeting(&host, 8081, "isolated").await;
     let id = allocation["ID"].as_str().unwrap();
     let address = allocation["NetworkStatus"]["Address"].as_str().unwrap();
     let files = ["/etc/hosts", "/etc/resolv.conf", "/etc/hostname", "/proc/sys/kernel/hostname"];
@@ -268,11 +268,11 @@ async fn hostname_and_dns(lab: Lab) {
     assert_eq!(output.lines().filter(|line| *line == "web-0.lan").count(), 2, "{output}");
     assert_eq!(allocation["NetworkStatus"]["DNS"]["Servers"], json!(["10.1.2.3"]));
     stop_job(&host, "web").await;
-    until_clean(&host).await;
+    wait_until_clean(&host).await;
 }
 
 /// Waits until a connection from the host to one of its own addresses receives the greeting.
-async fn until_receives_locally(host: &Host, address: &str, greeting: &str) {
+async fn wait_for_local_greeting(host: &Host, address: &str, greeting: &str) {
     wait_until(&format!("{address} returns {greeting}"), || async {
         let output = host.run(&["curl", "-sS", "--http0.9", "--max-time", "5", &format!("http://{address}/")]).await;
         if output.stdout == greeting { Ok(()) } else { Err(output) }
@@ -314,12 +314,12 @@ async fn selected_networks(lab: Lab) {
     register(&host, &job("web", &task_groups)).await;
     let mut allocations = Vec::new();
     for (name, ..) in &groups {
-        allocations.push(until_allocation(&host, "web", name, "runs", is_running).await);
+        allocations.push(wait_for_allocation(&host, "web", name, "runs", is_running).await);
     }
     let [alias, _, ipv6, custom_cni, isolated] = &allocations[..] else { panic!("{allocations:?}") };
 
-    until_receives_locally(&host, "10.88.0.1:8082", "alias").await;
-    until_receives_locally(&host, "10.88.0.1:8083", "led").await;
+    wait_for_local_greeting(&host, "10.88.0.1:8082", "alias").await;
+    wait_for_local_greeting(&host, "10.88.0.1:8083", "led").await;
     for port in [8082, 8083] {
         let other_address = host.run(&["curl", "-sS", "--max-time", "5", &format!("http://10.77.0.1:{port}/")]).await;
         assert_ne!(other_address.code, 0, "{other_address:?}");
@@ -333,12 +333,12 @@ async fn selected_networks(lab: Lab) {
     }
     let allocation_ip = custom_cni["NetworkStatus"]["Address"].as_str().unwrap();
     assert!(allocation_ip.starts_with("172.26.200."), "{allocation_ip}");
-    until_receives_locally(&host, &format!("{allocation_ip}:80"), "mine").await;
+    wait_for_local_greeting(&host, &format!("{allocation_ip}:80"), "mine").await;
     let devices =
         host.ctl(&["alloc", "exec", isolated["ID"].as_str().unwrap(), "/bin/cat", "/proc/net/dev"]).await.expect_ok();
     assert!(devices.lines().count() == 3 && devices.contains("lo:"), "only a loopback device: {devices}");
     stop_job(&host, "web").await;
-    until_clean(&host).await;
+    wait_until_clean(&host).await;
 }
 
 #[test]
@@ -380,13 +380,13 @@ async fn port_conflict(lab: Lab) {
                     && text.contains(&format!("{holder_description}{protocol}"))
             })
         };
-        until_allocation(&host, "web", group, "reports the process that holds its port", is_reported).await;
+        wait_for_allocation(&host, "web", group, "reports the process that holds its port", is_reported).await;
     }
     // After the holder exits, the next attempt gets the port.
     host.sh(&format!("kill {}", pid.trim()));
     for (group, port) in [("tcp", 9090), ("udp", 9091)] {
-        until_allocation(&host, "web", group, "runs", is_running).await;
-        until_receives(&host, port, group).await;
+        wait_for_allocation(&host, "web", group, "runs", is_running).await;
+        wait_for_greeting(&host, port, group).await;
     }
     stop_job(&host, "web").await;
 }
@@ -407,18 +407,18 @@ async fn failing_plugin(lab: Lab) {
     let network = json!({ "Mode": "bridge", "ReservedPorts": [{ "Label": "http", "Value": 8080 }] });
     register(&host, &job("web", &[group(&lab, "g", &network, &greeter_config("", "80", "never"))])).await;
     let failed =
-        until_allocation(&host, "web", "g", "fails", |allocation| allocation["ClientStatus"] == "failed").await;
+        wait_for_allocation(&host, "web", "g", "fails", |allocation| allocation["ClientStatus"] == "failed").await;
     let events = failed["TaskStates"]["t"]["Events"].as_array().unwrap();
     let event = events.iter().find(|event| event["Type"] == "Setup Failure").unwrap_or_else(|| panic!("{failed}"));
     let text = event["DisplayMessage"].as_str().unwrap();
     assert!(text.contains("\"portmap\" failed: the firewall is closed"), "{text}");
-    until_clean(&host).await;
+    wait_until_clean(&host).await;
     // A group without a network is unaffected.
     register(
         &host,
         &job("plain", &[group(&lab, "g", &json!({}), &json!({ "command": "/bin/sleep", "args": ["1000"] }))]),
     )
     .await;
-    until_allocation(&host, "plain", "g", "runs", is_running).await;
+    wait_for_allocation(&host, "plain", "g", "runs", is_running).await;
     stop_job(&host, "plain").await;
 }

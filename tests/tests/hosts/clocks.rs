@@ -2,9 +2,9 @@
 //! namespaces) share the kernel's clock, so agents get their own through libfaketime. Monotonic time is unaffected, as
 //! when a real clock is set.
 
-use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, with_lab};
+use nomadd_tests::lab::{BackgroundWriter, Host, Lab, LabCluster, with_lab};
 
-use super::crashes::assert_undisturbed;
+use super::crashes::assert_no_restarts_or_lost_writes;
 
 /// The file with a host's clock offset, in seconds.
 const CLOCK_FILE: &str = "clock";
@@ -33,22 +33,22 @@ async fn clock_jumps(lab: Lab) {
             &format!("{library} FAKETIME_TIMESTAMP_FILE=/tmp/{CLOCK_FILE} {options}"),
         );
     }
-    let writer = Writer::start(&cluster);
-    assert_undisturbed(&cluster, &writer, "start-up").await;
+    let writer = BackgroundWriter::start(&cluster);
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "start-up").await;
     for (description, seconds) in
         [("an hour ahead", 3600), ("correct again", 0), ("an hour behind", -3600), ("correct again", 0)]
     {
         let leader = cluster.leader().await;
         println!("== the leader's clock is {description}");
         set_offset(&cluster.servers[leader], seconds);
-        until_offset_visible(&cluster.servers[leader], seconds).await;
-        assert_undisturbed(&cluster, &writer, &format!("the leader's clock {description}")).await;
+        wait_until_offset_visible(&cluster.servers[leader], seconds).await;
+        assert_no_restarts_or_lost_writes(&cluster, &writer, &format!("the leader's clock {description}")).await;
         println!("== the clocks of a follower and of two clients are {description}");
         for host in [&cluster.servers[(leader + 1) % 3], &cluster.clients[0], &cluster.clients[1]] {
             set_offset(host, seconds);
         }
-        until_offset_visible(&cluster.clients[0], seconds).await;
-        assert_undisturbed(&cluster, &writer, &format!("the clocks of others {description}")).await;
+        wait_until_offset_visible(&cluster.clients[0], seconds).await;
+        assert_no_restarts_or_lost_writes(&cluster, &writer, &format!("the clocks of others {description}")).await;
         // Reset all clocks, so that in the next round any leader's clock differs from its followers'.
         cluster.hosts().for_each(|host| set_offset(host, 0));
     }
@@ -57,7 +57,7 @@ async fn clock_jumps(lab: Lab) {
 }
 
 /// Waits until the timestamp in an agent's metrics shows the offset.
-async fn until_offset_visible(host: &Host, seconds: i64) {
+async fn wait_until_offset_visible(host: &Host, seconds: i64) {
     nomadd_tests::wait_until("the agent's clock shows the offset", || async {
         let metrics = host.get("/v1/metrics").await?;
         let reported = metrics["Timestamp"].as_str().unwrap_or_default().split('.').next().unwrap_or_default();

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use nomadd_tests::lab::{Lab, LabCluster, Writer, with_lab};
+use nomadd_tests::lab::{BackgroundWriter, Lab, LabCluster, with_lab};
 use nomadd_tests::wait_until;
 
-use super::network::assert_stable_for;
+use super::network::assert_nodes_stay_ready_for;
 
 /// The number of tasks of the service.
 const TASKS: usize = 10;
@@ -15,16 +15,16 @@ const TASKS: usize = 10;
 const PAST_GRACE_PERIOD: Duration = Duration::from_secs(25);
 
 /// Asserts that the desired tasks still run in the same processes, and that no acknowledged write is lost.
-pub async fn assert_undisturbed(cluster: &LabCluster, writer: &Writer, phase: &str) {
-    assert_settled(cluster, writer, phase, TASKS).await;
+pub async fn assert_no_restarts_or_lost_writes(cluster: &LabCluster, writer: &BackgroundWriter, phase: &str) {
+    assert_recovered(cluster, writer, phase, TASKS).await;
 }
 
-/// Like [`assert_undisturbed`], given the expected total number of starts of the service's tasks.
-pub async fn assert_settled(cluster: &LabCluster, writer: &Writer, phase: &str, expected_starts: usize) {
+/// Like [`assert_no_restarts_or_lost_writes`], given the expected total number of starts of the service's tasks.
+pub async fn assert_recovered(cluster: &LabCluster, writer: &BackgroundWriter, phase: &str, expected_starts: usize) {
     println!("== {phase}: checking");
     cluster.leader().await;
     cluster.wait_for_ready_nodes().await;
-    writer.until_acknowledged().await;
+    writer.wait_for_acknowledged_writes().await;
     cluster.wait_for_voters(3).await;
     cluster.wait_for_members().await;
     cluster.wait_for_running("web", TASKS).await;
@@ -52,20 +52,20 @@ fn agent_crashes_lose_no_writes_and_restart_no_tasks() {
 async fn agent_crashes(lab: Lab) {
     let cluster = LabCluster::form(lab, 3, 5, |_| ()).await;
     cluster.run_service("web", TASKS).await;
-    let writer = Writer::start(&cluster);
-    assert_undisturbed(&cluster, &writer, "start-up").await;
+    let writer = BackgroundWriter::start(&cluster);
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "start-up").await;
 
     let leader = cluster.leader().await;
     LabCluster::kill_agent(&cluster.servers[leader]);
-    writer.until_acknowledged().await;
+    writer.wait_for_acknowledged_writes().await;
     LabCluster::start_agent(&cluster.servers[leader]);
-    assert_undisturbed(&cluster, &writer, "a leader crash").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a leader crash").await;
 
     let follower = (cluster.leader().await + 1) % 3;
     LabCluster::kill_agent(&cluster.servers[follower]);
-    writer.until_acknowledged().await;
+    writer.wait_for_acknowledged_writes().await;
     LabCluster::start_agent(&cluster.servers[follower]);
-    assert_undisturbed(&cluster, &writer, "a follower crash").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a follower crash").await;
 
     for host in cluster.hosts() {
         LabCluster::kill_agent(host);
@@ -73,15 +73,15 @@ async fn agent_crashes(lab: Lab) {
     for host in cluster.hosts() {
         LabCluster::start_agent(host);
     }
-    assert_undisturbed(&cluster, &writer, "a crash of all agents").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a crash of all agents").await;
     cluster.wait_for_voters(3).await;
 
     cluster.hosts().for_each(LabCluster::kill_agent);
     cluster.servers.iter().for_each(LabCluster::start_agent);
     cluster.leader().await;
-    assert_stable_for(&cluster, PAST_GRACE_PERIOD).await;
+    assert_nodes_stay_ready_for(&cluster, PAST_GRACE_PERIOD).await;
     cluster.clients.iter().for_each(LabCluster::start_agent);
-    assert_undisturbed(&cluster, &writer, "a start of the servers long before the clients").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a start of the servers long before the clients").await;
 
     for host in cluster.hosts() {
         LabCluster::stop_agent(host).await;
@@ -90,7 +90,7 @@ async fn agent_crashes(lab: Lab) {
         cluster.leader().await;
         cluster.wait_for_ready_nodes().await;
     }
-    assert_undisturbed(&cluster, &writer, "a rolling restart").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a rolling restart").await;
     cluster.wait_for_voters(3).await;
 
     let (count, failures) = writer.finish(&cluster).await;
@@ -106,7 +106,7 @@ fn full_disk_rejects_writes_and_loses_none() {
 async fn full_disk(lab: Lab) {
     let cluster = LabCluster::form(lab, 3, 1, |server| server.mount_tmpfs("/tmp/data", 300)).await;
     cluster.run_service("web", 2).await;
-    let writer = Writer::start(&cluster);
+    let writer = BackgroundWriter::start(&cluster);
     for role in ["follower", "leader"] {
         println!("== the disk of a {role} is full");
         let leader = cluster.leader().await;
@@ -115,7 +115,7 @@ async fn full_disk(lab: Lab) {
         // It still serves reads.
         wait_until("the server with the full disk serves a read", || full_server.get("/v1/namespaces?stale")).await;
         if role == "follower" {
-            writer.until_acknowledged().await;
+            writer.wait_for_acknowledged_writes().await;
         } else {
             let failures_before = writer.failures().len();
             let acknowledged_before = writer.acknowledged_count();
@@ -135,7 +135,7 @@ async fn full_disk(lab: Lab) {
         }
         assert_eq!(full_server.sh("pgrep -c -x nomadd").trim(), "1", "the agent exited: {}", full_server.log("agent"));
         full_server.remove_filler("/tmp/data");
-        writer.until_acknowledged().await;
+        writer.wait_for_acknowledged_writes().await;
         cluster.leader().await;
         cluster.wait_for_ready_nodes().await;
         cluster.wait_for_running("web", 2).await;
@@ -150,7 +150,7 @@ async fn full_disk(lab: Lab) {
         LabCluster::start_agent(server);
     }
     cluster.leader().await;
-    writer.until_acknowledged().await;
+    writer.wait_for_acknowledged_writes().await;
     let (count, failures) = writer.finish(&cluster).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }

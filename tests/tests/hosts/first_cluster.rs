@@ -85,7 +85,7 @@ async fn first_cluster(lab: Lab) {
         server.start_agent("agent", "-config=server.hcl");
     }
     for server in &servers {
-        until_api_up(server, &[]).await;
+        wait_for_api(server, &[]).await;
     }
     // There is no leader before the servers have joined, and the error says so.
     let leaderless = servers[0].ctl(&["job", "status"]).await.expect_code(1);
@@ -108,8 +108,8 @@ async fn first_cluster(lab: Lab) {
     let duplicate = lab.add_host("twin");
     duplicate.write_file("server.hcl", SERVER_CONFIG);
     duplicate.start_agent("agent", "-config=server.hcl");
-    until_api_up(&duplicate, &[]).await;
-    duplicate.until_join_fails("10.77.0.2", "the name server1.global is taken").await;
+    wait_for_api(&duplicate, &[]).await;
+    duplicate.wait_until_join_fails("10.77.0.2", "the name server1.global is taken").await;
     drop(duplicate);
 
     // Two clients, and the example with a count of three.
@@ -119,7 +119,7 @@ async fn first_cluster(lab: Lab) {
         client.start_agent("agent", "-config=client1.hcl");
     }
     let client_address = ["-address=http://127.0.0.1:5656"];
-    let until_ready = |count: usize| {
+    let wait_for_ready_nodes = |count: usize| {
         let server = &servers[1];
         async move {
             wait_until("the nodes are ready", || async {
@@ -131,13 +131,13 @@ async fn first_cluster(lab: Lab) {
             .await
         }
     };
-    let nodes = until_ready(2).await;
+    let nodes = wait_for_ready_nodes(2).await;
     let node_id = |name: &str| nodes.iter().find(|row| row["Name"] == name).unwrap()["ID"].clone();
     let lab_id = lab.id();
     clients[1].write_file("example.nomad.hcl", &example_job(&lab_id));
     let run_output = clients[1].ctl(&["job", "run", client_address[0], "example.nomad.hcl"]).await.expect_ok();
     assert!(run_output.contains("finished with status \"complete\""), "{run_output}");
-    let until_placed = |count: usize, hosts: usize| {
+    let wait_until_placed = |count: usize, hosts: usize| {
         let (server, lab_id) = (&servers[2], lab_id.clone());
         async move {
             wait_until("the example runs", || async {
@@ -161,7 +161,7 @@ async fn first_cluster(lab: Lab) {
             .await
         }
     };
-    until_placed(3, 2).await;
+    wait_until_placed(3, 2).await;
 
     // A client is killed with everything on it, as if by a power cut: its tasks are placed on the other.
     let [first, _second] = clients;
@@ -173,17 +173,17 @@ async fn first_cluster(lab: Lab) {
         if is_down { Ok(()) } else { Err(output) }
     })
     .await;
-    until_placed(3, 1).await;
+    wait_until_placed(3, 1).await;
 
     // A third client joins; the second is drained, and its tasks move to the third.
     let third = lab.add_host("client3");
     third.write_file("client1.hcl", &CLIENT_CONFIG.replace("client1", "client3"));
     third.start_agent("agent", "-config=client1.hcl");
-    until_ready(2).await;
+    wait_for_ready_nodes(2).await;
     let drain_output =
         servers[0].ctl(&["node", "drain", "-enable", "-yes", "-deadline", "1m", &node_id("client2")]).await.expect_ok();
     assert!(drain_output.contains("Drain complete"), "{drain_output}");
-    let moved = until_placed(3, 1).await;
+    let moved = wait_until_placed(3, 1).await;
     let before_failover = moved.clone();
     assert!(moved.iter().all(|row| row["Node Name"] == "client3"), "{moved:?}");
     let id = &moved[0]["ID"];
@@ -210,14 +210,14 @@ async fn first_cluster(lab: Lab) {
     })
     .await;
     leader.start_agent("agent", "-config=server.hcl");
-    until_api_up(leader, &[]).await;
-    until_ready(2).await;
+    wait_for_api(leader, &[]).await;
+    wait_for_ready_nodes(2).await;
     let ids = |rows: &[std::collections::BTreeMap<String, String>]| {
         let mut ids: Vec<String> = rows.iter().map(|row| row["ID"].clone()).collect();
         ids.sort();
         ids
     };
-    assert_eq!(ids(&until_placed(3, 1).await), ids(&before_failover));
+    assert_eq!(ids(&wait_until_placed(3, 1).await), ids(&before_failover));
 
     // A server leaves gracefully and rejoins.
     let leaving = servers.iter().find(|server| server.name() != leader.name()).unwrap();
@@ -227,7 +227,7 @@ async fn first_cluster(lab: Lab) {
     );
     leaving.stop_agent("agent", "INT").await;
     leaving.start_agent("agent", "-config=server.hcl");
-    until_api_up(leaving, &[]).await;
+    wait_for_api(leaving, &[]).await;
     // A server can announce its leave only after it has rejoined the others.
     wait_until("the server sees the others as alive again", || async {
         let output = leaving.ctl(&["server", "members"]).await;
@@ -243,7 +243,7 @@ async fn first_cluster(lab: Lab) {
     })
     .await;
     leaving.start_agent("agent", "-config=server.hcl");
-    until_api_up(leaving, &[]).await;
+    wait_for_api(leaving, &[]).await;
     leaving.join_with_retry(&leader.address()).await;
     wait_until("there are three voters again", || async {
         let output = leaving.ctl(&["operator", "raft", "list-peers"]).await;
@@ -261,7 +261,7 @@ async fn first_cluster(lab: Lab) {
 }
 
 /// Waits until an agent's API responds on its host.
-async fn until_api_up(host: &Host, flags: &[&str]) {
+async fn wait_for_api(host: &Host, flags: &[&str]) {
     wait_until("the API responds", || async {
         let mut command = vec!["agent-info"];
         command.extend(flags);

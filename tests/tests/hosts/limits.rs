@@ -7,7 +7,7 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT_CONFIG, boot, job, last_event, register, until_status, until_unit};
+use super::units::{AGENT_CONFIG, boot_with_agent, job, last_event, register, wait_for_alloc_status, wait_for_unit};
 
 #[test]
 fn task_config_limits_are_applied_to_its_unit() {
@@ -15,7 +15,7 @@ fn task_config_limits_are_applied_to_its_unit() {
 }
 
 async fn unit_limits(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let mut body = job("held", "service", &[("t", "echo $(nice) $(ulimit -Sn) $(ulimit -Hn); exec sleep 1000")]);
     let config = &mut body["Job"]["TaskGroups"][0]["Tasks"][0]["Config"];
     for (key, value) in [
@@ -30,8 +30,8 @@ async fn unit_limits(lab: Lab) {
         config[key] = value;
     }
     register(&host, &body).await;
-    let allocation = until_status(&host, "held", "running").await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let allocation = wait_for_alloc_status(&host, "held", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     let node = host.get(&format!("/v1/node/{}", allocation["NodeID"].as_str().unwrap())).await.unwrap();
     let mhz_per_core = node["NodeResources"]["Cpu"]["CpuShares"].as_u64().unwrap()
         / node["NodeResources"]["Cpu"]["TotalCpuCores"].as_u64().unwrap();
@@ -47,7 +47,11 @@ async fn unit_limits(lab: Lab) {
     };
     let cpu_max = read_cgroup_file("cpu.cfs_quota_us", "cpu.max").await;
     assert_eq!(cpu_max.split(' ').next(), Some(&*(quota / 10).max(1000).to_string()), "{quota} us a second");
-    assert_eq!(read_cgroup_file("pids.max", "pids.max").await, "21", "the limit plus one for the task's monitor process");
+    assert_eq!(
+        read_cgroup_file("pids.max", "pids.max").await,
+        "21",
+        "the limit plus one for the task's monitor process"
+    );
     let write_limit = read_cgroup_file("blkio.throttle.write_bps_device", "io.max").await;
     assert!(write_limit.contains("5000000"), "{write_limit}");
     let read_limit = read_cgroup_file("blkio.throttle.read_iops_device", "io.max").await;
@@ -74,11 +78,11 @@ fn task_is_pinned_to_reserved_cores_and_limited_by_memory_max() {
 
 async fn reserved_cores(lab: Lab) {
     let server_block = "enabled = true\n  default_scheduler_config {\n    memory_oversubscription_enabled = true\n  }";
-    let host = boot(&lab, &AGENT_CONFIG.replacen("enabled = true", server_block, 1)).await;
+    let host = boot_with_agent(&lab, &AGENT_CONFIG.replacen("enabled = true", server_block, 1)).await;
     let mut body = job("alone", "service", &[("t", "grep Cpus_allowed_list /proc/self/status; exec sleep 1000")]);
     body["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "Cores": 1, "MemoryMB": 32, "MemoryMaxMB": 48 });
     register(&host, &body).await;
-    let allocation = until_status(&host, "alone", "running").await;
+    let allocation = wait_for_alloc_status(&host, "alone", "running").await;
     let full_allocation = host.get(&format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap())).await.unwrap();
     let core = full_allocation["AllocatedResources"]["Tasks"]["t"]["Cpu"]["ReservedCores"][0].as_u64().unwrap();
     wait_until("the task prints its allowed CPUs", || async {
@@ -86,7 +90,7 @@ async fn reserved_cores(lab: Lab) {
         if output == format!("Cpus_allowed_list:\t{core}\n") { Ok(()) } else { Err(output) }
     })
     .await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     assert_eq!(host.unit_property(&unit, "MemoryMax").await, (48 << 20).to_string());
 }
 
@@ -96,7 +100,7 @@ fn implicitly_created_slice_gets_the_allocations_cpu_weight() {
 }
 
 async fn slice_weight(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let (allocation, slice) = run_two_tasks(&host).await;
     let id = allocation["ID"].as_str().unwrap();
     // Simulate a slice that systemd created implicitly, as it does before version 252.
@@ -113,7 +117,7 @@ async fn slice_weight(lab: Lab) {
 /// An allocation whose tasks `one` and `other` both run, and its slice.
 async fn run_two_tasks(host: &SystemdHost) -> (Value, String) {
     register(host, &job("pair", "service", &[("one", "exec sleep 1000"), ("other", "exec sleep 1000")])).await;
-    let allocation = until_status(host, "pair", "running").await;
+    let allocation = wait_for_alloc_status(host, "pair", "running").await;
     let path = format!("/v1/allocation/{}", allocation["ID"].as_str().unwrap());
     wait_until("both tasks run", || async {
         let found = host.get(&path).await?;
@@ -122,7 +126,7 @@ async fn run_two_tasks(host: &SystemdHost) -> (Value, String) {
         if both_running { Ok(()) } else { Err(states.to_string()) }
     })
     .await;
-    let slice = host.unit_property(&until_unit(host, &allocation, "other").await, "Slice").await;
+    let slice = host.unit_property(&wait_for_unit(host, &allocation, "other").await, "Slice").await;
     (allocation, slice)
 }
 
@@ -132,13 +136,14 @@ fn slice_weight_survives_cleanup_of_one_task() {
 }
 
 async fn slice_weight_after_cleanup(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let (allocation, slice) = run_two_tasks(&host).await;
     // Where systemd before 252 stores the weight.
     let drop_in_dir = format!("/run/systemd/system.control/{slice}.d");
     host.sh(&format!("mkdir -p {drop_in_dir} && printf '[Slice]\\nCPUWeight=9\\n' >{drop_in_dir}/50-CPUWeight.conf"))
         .await;
-    let [one, other] = [until_unit(&host, &allocation, "one").await, until_unit(&host, &allocation, "other").await];
+    let [one, other] =
+        [wait_for_unit(&host, &allocation, "one").await, wait_for_unit(&host, &allocation, "other").await];
     host.sh(&format!("systemctl stop nomadd && systemctl kill -s KILL --kill-whom=main {one}")).await;
     wait_until("one task's unit is gone", || async {
         let units = host.task_units().await;
@@ -147,7 +152,7 @@ async fn slice_weight_after_cleanup(lab: Lab) {
     .await;
     host.sh("systemctl start nomadd").await;
     // The task runs again only after its leftovers were removed.
-    until_unit(&host, &allocation, "one").await;
+    wait_for_unit(&host, &allocation, "one").await;
     host.run(&["ls", &drop_in_dir]).await.expect_ok();
 
     let _: Value = host.call(Request::delete("/v1/job/pair")).await.unwrap();

@@ -9,7 +9,7 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
-use super::units::{AGENT_CONFIG, boot, job, register, until_status};
+use super::units::{AGENT_CONFIG, boot_with_agent, job, register, wait_for_alloc_status};
 
 /// A shell function that blocks until the test creates a file.
 const AWAIT_FUNCTION: &str = "await() { until [ -e /lab/own/$1 ]; do sleep 0.1; done; }";
@@ -20,7 +20,7 @@ fn job_logs_by_time_come_from_the_journal_of_the_host_that_ran_the_task() {
 }
 
 async fn logs_by_time(lab: Lab) {
-    let first = boot(&lab, AGENT_CONFIG).await;
+    let first = boot_with_agent(&lab, AGENT_CONFIG).await;
     let second = SystemdHost::boot(&lab, "second").await;
     let client = AGENT_CONFIG.replace("server {\n  enabled = true\n}\n", "");
     let servers = format!("client {{\n  servers = [\"{}:4647\"]", first.address());
@@ -33,7 +33,7 @@ async fn logs_by_time(lab: Lab) {
     .await;
     let nodes = first.get("/v1/nodes").await.unwrap();
     let second_node = nodes.as_array().unwrap().iter().find(|node| node["Address"] == second.address()).unwrap();
-    let pin_to_second = |mut job: Value| {
+    let constrain_to_second = |mut job: Value| {
         job["Job"]["Constraints"] =
             json!([{ "LTarget": "${node.unique.id}", "RTarget": second_node["ID"], "Operand": "=" }]);
         job
@@ -46,10 +46,10 @@ async fn logs_by_time(lab: Lab) {
 
     // A job of the same name in another namespace, whose lines must not appear.
     first.run(&["nomadctl", "namespace", "apply", "other"]).await.expect_ok();
-    let mut other_namespace_job = pin_to_second(job("web", "batch", &[("t", "echo of another namespace")]));
+    let mut other_namespace_job = constrain_to_second(job("web", "batch", &[("t", "echo of another namespace")]));
     other_namespace_job["Job"]["Namespace"] = json!("other");
     register(&first, &other_namespace_job).await;
-    let until_lines = async |arguments: &[&str], count: usize| {
+    let wait_for_lines = async |arguments: &[&str], count: usize| {
         wait_until("the lines are in the journal of the other host", || async {
             let command = job_logs(arguments).await;
             if command.stdout.lines().count() == count { Ok(command.stdout) } else { Err(command) }
@@ -58,14 +58,14 @@ async fn logs_by_time(lab: Lab) {
     };
     // Writes each line after the previous one has arrived, so that their timestamps differ.
     let script = format!("{AWAIT_FUNCTION}; echo early; await bad; echo bad >&2; await late; echo late");
-    register(&first, &pin_to_second(job("web", "batch", &[("t", &*script)]))).await;
+    register(&first, &constrain_to_second(job("web", "batch", &[("t", &*script)]))).await;
     for (count, next) in [(1, "bad"), (2, "late")] {
-        until_lines(&["-journal", "web"], count).await;
+        wait_for_lines(&["-journal", "web"], count).await;
         std::fs::write(second.path(next), "").unwrap();
     }
-    until_status(&first, "web", "complete").await;
-    let output = until_lines(&["-journal", "web"], 3).await;
-    until_lines(&["-journal", "-namespace=other", "web"], 1).await;
+    wait_for_alloc_status(&first, "web", "complete").await;
+    let output = wait_for_lines(&["-journal", "web"], 3).await;
+    wait_for_lines(&["-journal", "-namespace=other", "web"], 1).await;
     let line = |text: &str| output.lines().find(|line| line.ends_with(text)).unwrap_or_else(|| panic!("{output}"));
     assert!(line(" t | early") < line(" t ! bad") && line(" t ! bad") < line(" t | late"), "{output}");
     let late_timestamp = line("late").split(' ').next().unwrap().to_owned();
@@ -86,8 +86,8 @@ async fn logs_by_time(lab: Lab) {
 
     // New lines are followed until the job finishes.
     let script = format!("{AWAIT_FUNCTION}; echo one; await followed; echo two; await read");
-    register(&first, &pin_to_second(job("goes-on", "batch", &[("t", &*script)]))).await;
-    until_status(&first, "goes-on", "running").await;
+    register(&first, &constrain_to_second(job("goes-on", "batch", &[("t", &*script)]))).await;
+    wait_for_alloc_status(&first, "goes-on", "running").await;
     let followed_output = || std::fs::read_to_string(first.path("followed.out")).unwrap_or_default();
     let drive_task = async {
         wait_until("journalctl follows the log", || async {
@@ -142,7 +142,7 @@ async fn full_disk(lab: Lab) {
     // The disk is a tmpfs, so writes count as the task's memory.
     task["Resources"] = json!({ "CPU": 50, "MemoryMB": 200 });
     register(&host, &body).await;
-    let allocation = until_status(&host, "floods", "running").await;
+    let allocation = wait_for_alloc_status(&host, "floods", "running").await;
     let id = allocation["ID"].as_str().unwrap();
     wait_until("an event reports the lost output while the task runs", || async {
         let found = host.get(&format!("/v1/allocation/{id}")).await?.to_string();

@@ -27,7 +27,7 @@ async fn migrate(lab: Lab) {
     wait_until("the job is registered", || put(server, "/v1/jobs".to_owned(), job.clone())).await;
     cluster.wait_for_running("keeps", 1).await;
     let (first_id, first_node) = running_allocation(&cluster).await;
-    until_recorded(&cluster, &format!("{first_node} finds")).await;
+    wait_until_recorded(&cluster, &format!("{first_node} finds")).await;
 
     // A file larger than one chunk of the migration stream, and a symbolic link.
     let data_dir = client_named(&cluster, &first_node).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
@@ -37,9 +37,9 @@ async fn migrate(lab: Lab) {
     let checksum = client_named(&cluster, &first_node).sh(&format!("sha256sum <{data_dir}/large"));
 
     drain(&cluster, &first_node).await;
-    let (second_id, second_node) = until_replaced(&cluster, &first_id).await;
+    let (second_id, second_node) = wait_until_replaced(&cluster, &first_id).await;
     assert_ne!(first_node, second_node);
-    until_recorded(&cluster, &format!("{second_node} finds {first_node} mine-{first_node}")).await;
+    wait_until_recorded(&cluster, &format!("{second_node} finds {first_node} mine-{first_node}")).await;
     let data_dir = client_named(&cluster, &second_node).sh(&format!("find /tmp/data -path '*{second_id}/alloc/data'"));
     let data_dir = data_dir.trim();
     assert_eq!(
@@ -53,9 +53,9 @@ async fn migrate(lab: Lab) {
     let inode = client_named(&cluster, &second_node).sh(&format!("stat -c %i {data_dir}/large"));
     wait_until("the allocation is stopped", || put(server, format!("/v1/allocation/{second_id}/stop"), json!({})))
         .await;
-    let (third_id, third_node) = until_replaced(&cluster, &second_id).await;
+    let (third_id, third_node) = wait_until_replaced(&cluster, &second_id).await;
     assert_eq!(third_node, second_node);
-    until_recorded(
+    wait_until_recorded(
         &cluster,
         &format!("{second_node} finds {first_node} {second_node} mine-{first_node} mine-{second_node}"),
     )
@@ -72,9 +72,9 @@ async fn migrate(lab: Lab) {
     })
     .await;
     drain(&cluster, &third_node).await;
-    let (fourth_id, fourth_node) = until_replaced(&cluster, &third_id).await;
+    let (fourth_id, fourth_node) = wait_until_replaced(&cluster, &third_id).await;
     assert_eq!(fourth_node, first_node);
-    until_recorded(&cluster, &format!("{first_node} finds \n")).await;
+    wait_until_recorded(&cluster, &format!("{first_node} finds \n")).await;
     let reported = wait_until("the event is emitted", || async {
         let allocation = server.get(&format!("/v1/allocation/{fourth_id}")).await?;
         let events = allocation["TaskStates"]["t"]["Events"].to_string();
@@ -97,11 +97,11 @@ async fn put(server: &Host, path: String, body: Value) -> Result<Value, String> 
 
 /// The id of the running allocation and the name of its node.
 async fn running_allocation(cluster: &LabCluster) -> (String, String) {
-    until_replaced(cluster, "").await
+    wait_until_replaced(cluster, "").await
 }
 
 /// Waits until an allocation other than `old` is running, and `old` is not.
-async fn until_replaced(cluster: &LabCluster, old: &str) -> (String, String) {
+async fn wait_until_replaced(cluster: &LabCluster, old: &str) -> (String, String) {
     wait_until("the replacement runs", || async {
         let stubs = cluster.servers[0].get("/v1/job/keeps/allocations").await?;
         let running: Vec<&Value> =
@@ -115,7 +115,7 @@ async fn until_replaced(cluster: &LabCluster, old: &str) -> (String, String) {
 }
 
 /// Waits until a task has recorded this text.
-async fn until_recorded(cluster: &LabCluster, expected: &str) {
+async fn wait_until_recorded(cluster: &LabCluster, expected: &str) {
     wait_until("the task has recorded what it found", || async {
         let found = std::fs::read_to_string(cluster.lab.shared_dir().join("found")).unwrap_or_default();
         if found.contains(expected) { Ok(()) } else { Err(format!("{found}; wanted {expected:?}")) }

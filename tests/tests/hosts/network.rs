@@ -4,11 +4,11 @@
 
 use std::time::{Duration, Instant};
 
-use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, running_allocations, with_lab};
+use nomadd_tests::lab::{BackgroundWriter, Host, Lab, LabCluster, running_allocations, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
-use super::crashes::{assert_settled, assert_undisturbed};
+use super::crashes::{assert_no_restarts_or_lost_writes, assert_recovered};
 
 /// How long the cluster must stay stable on a bad network; longer than it takes to mark a node down.
 const STABLE_PERIOD: Duration = Duration::from_secs(15);
@@ -18,23 +18,23 @@ fn other_servers(cluster: &LabCluster, index: usize) -> Vec<&Host> {
 }
 
 /// Waits until the remaining servers have elected a new leader and accept writes.
-async fn until_new_leader(cluster: &LabCluster, writer: &Writer, old_leader: usize) {
+async fn wait_for_new_leader(cluster: &LabCluster, writer: &BackgroundWriter, old_leader: usize) {
     let remaining_servers = other_servers(cluster, old_leader);
     wait_until("a new leader is elected", || async {
         let new_leader = cluster.leader_among(&remaining_servers).await;
         if new_leader == old_leader { Err(new_leader) } else { Ok(()) }
     })
     .await;
-    writer.until_acknowledged().await;
+    writer.wait_for_acknowledged_writes().await;
 }
 
 /// Asserts that all servers keep reporting all nodes as ready.
-async fn assert_stable(cluster: &LabCluster) {
-    assert_stable_for(cluster, STABLE_PERIOD).await;
+async fn assert_nodes_stay_ready(cluster: &LabCluster) {
+    assert_nodes_stay_ready_for(cluster, STABLE_PERIOD).await;
 }
 
-/// Like [`assert_stable`], for a given duration.
-pub async fn assert_stable_for(cluster: &LabCluster, duration: Duration) {
+/// Like [`assert_nodes_stay_ready`], for a given duration.
+pub async fn assert_nodes_stay_ready_for(cluster: &LabCluster, duration: Duration) {
     let started_at = Instant::now();
     let mut samples = 0;
     // A busy machine needs longer to take enough samples.
@@ -52,12 +52,12 @@ pub async fn assert_stable_for(cluster: &LabCluster, duration: Duration) {
 
 /// The number of leader loops (async tasks that do the leader's work) on each server, in ascending order. A few exist
 /// on every server, where they stay idle unless it is the leader.
-async fn leader_loops(cluster: &LabCluster) -> Result<Vec<u64>, String> {
+async fn leader_loop_counts(cluster: &LabCluster) -> Result<Vec<u64>, String> {
     let mut counts = Vec::new();
     for server in &cluster.servers {
         let reported = server.get("/v1/agent/tasks").await?;
-        let row = reported["Tasks"].as_array().into_iter().flatten().find(|row| row["Kind"] == "LeaderDuty");
-        counts.push(row.and_then(|row| row["Count"].as_u64()).ok_or_else(|| reported.to_string())?);
+        let entry = reported["Tasks"].as_array().into_iter().flatten().find(|entry| entry["Kind"] == "LeaderDuty");
+        counts.push(entry.and_then(|entry| entry["Count"].as_u64()).ok_or_else(|| reported.to_string())?);
     }
     counts.sort_unstable();
     Ok(counts)
@@ -71,41 +71,41 @@ fn server_partitions_lose_no_writes() {
 async fn partitions(lab: Lab) {
     let cluster = LabCluster::form(lab, 3, 5, |_| ()).await;
     cluster.run_service("web", 10).await;
-    let writer = Writer::start(&cluster);
-    assert_undisturbed(&cluster, &writer, "start-up").await;
+    let writer = BackgroundWriter::start(&cluster);
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "start-up").await;
 
     println!("== the leader is cut off");
-    let idle_loops = leader_loops(&cluster).await.unwrap()[0];
+    let idle_loops = leader_loop_counts(&cluster).await.unwrap()[0];
     let leader = cluster.leader().await;
     cluster.lab.set_link(&cluster.servers[leader], false);
-    until_new_leader(&cluster, &writer, leader).await;
+    wait_for_new_leader(&cluster, &writer, leader).await;
     cluster.lab.set_link(&cluster.servers[leader], true);
-    assert_undisturbed(&cluster, &writer, "a full partition of the leader").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a full partition of the leader").await;
 
     println!("== the leader receives no packets from other servers");
     let leader = cluster.leader().await;
     for other in other_servers(&cluster, leader) {
         cluster.servers[leader].drop_incoming(&format!("ip saddr {}", other.address()));
     }
-    until_new_leader(&cluster, &writer, leader).await;
-    cluster.servers[leader].heal();
-    assert_undisturbed(&cluster, &writer, "a leader that receives no packets").await;
+    wait_for_new_leader(&cluster, &writer, leader).await;
+    cluster.servers[leader].clear_drop_rules();
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a leader that receives no packets").await;
 
     println!("== the leader's packets to other servers are dropped");
     let leader = cluster.leader().await;
     for other in other_servers(&cluster, leader) {
         cluster.servers[leader].drop_outgoing(&format!("ip daddr {}", other.address()));
     }
-    until_new_leader(&cluster, &writer, leader).await;
-    cluster.servers[leader].heal();
-    assert_undisturbed(&cluster, &writer, "a leader whose packets are dropped").await;
+    wait_for_new_leader(&cluster, &writer, leader).await;
+    cluster.servers[leader].clear_drop_rules();
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a leader whose packets are dropped").await;
 
     println!("== the leader is paused");
     let leader = cluster.leader().await;
     LabCluster::signal_agent(&cluster.servers[leader], "STOP");
-    until_new_leader(&cluster, &writer, leader).await;
+    wait_for_new_leader(&cluster, &writer, leader).await;
     LabCluster::signal_agent(&cluster.servers[leader], "CONT");
-    assert_undisturbed(&cluster, &writer, "a paused leader").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a paused leader").await;
 
     println!("== two followers cannot reach each other, but both reach the leader");
     // Retry if the leader was starved for half a second, since an election is then correct.
@@ -115,16 +115,16 @@ async fn partitions(lab: Lab) {
         let [first, second] = other_servers(&cluster, index).try_into().ok().unwrap();
         first.drop_incoming(&format!("ip saddr {}", second.address()));
         first.drop_outgoing(&format!("ip daddr {}", second.address()));
-        assert_stable(&cluster).await;
+        assert_nodes_stay_ready(&cluster).await;
         let reported_leader = leader.get("/v1/status/leader").await;
-        first.heal();
+        first.clear_drop_rules();
         if reported_leader == Ok(format!("{}:4647", leader.address()).into()) { Ok(()) } else { Err(reported_leader) }
     })
     .await;
-    assert_undisturbed(&cluster, &writer, "a broken link between followers").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a broken link between followers").await;
     cluster.wait_for_voters(3).await;
     wait_until("former leaders run no leader loops", || async {
-        let found = leader_loops(&cluster).await?;
+        let found = leader_loop_counts(&cluster).await?;
         if found[..2] == [idle_loops; 2] { Ok(()) } else { Err(format!("{found:?}, not {idle_loops} on two of them")) }
     })
     .await;
@@ -138,7 +138,7 @@ fn packet_loss_marks_no_node_down_and_tasks_of_a_partitioned_node_are_replaced_o
 }
 
 /// Runs a service of one task that is constrained to this client.
-async fn run_pinned(cluster: &LabCluster, name: &str, client: &str, disconnect: &Value) {
+async fn run_on_client(cluster: &LabCluster, name: &str, client: &str, disconnect: &Value) {
     let mut job = cluster.job(name, "service", 1, "exec sleep 100000");
     let group = &mut job["Job"]["TaskGroups"][0];
     group["Disconnect"] = disconnect.clone();
@@ -150,12 +150,12 @@ async fn run_pinned(cluster: &LabCluster, name: &str, client: &str, disconnect: 
 async fn client_partitions_and_loss(lab: Lab) {
     let cluster = LabCluster::form(lab, 3, 5, |_| ()).await;
     cluster.run_service("web", 10).await;
-    let writer = Writer::start(&cluster);
+    let writer = BackgroundWriter::start(&cluster);
 
     println!("== a client is cut off");
     let lab_id = cluster.lab.id();
     let disconnected = &cluster.clients[0];
-    run_pinned(&cluster, "stops", "c1", &json!({ "StopOnClientAfter": 5_000_000_000_u64 })).await;
+    run_on_client(&cluster, "stops", "c1", &json!({ "StopOnClientAfter": 5_000_000_000_u64 })).await;
     cluster.lab.set_link(disconnected, false);
     wait_until("the disconnected node is down", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
@@ -175,12 +175,12 @@ async fn client_partitions_and_loss(lab: Lab) {
     .await;
     cluster.lab.set_link(disconnected, true);
     // Two were replaced, once each.
-    assert_settled(&cluster, &writer, "a client partition", 12).await;
+    assert_recovered(&cluster, &writer, "a client partition", 12).await;
     cluster.wait_for_running("stops", 1).await;
 
     println!("== a client is cut off whose task survives a disconnect");
     let disconnect = json!({ "LostAfter": 600_000_000_000_u64, "Replace": false, "Reconcile": "keep_original" });
-    run_pinned(&cluster, "lasts", "c2", &disconnect).await;
+    run_on_client(&cluster, "lasts", "c2", &disconnect).await;
     let before = running_allocations(&lab_id, "lasts");
     let web_allocations = cluster.servers[0].get("/v1/job/web/allocations").await.unwrap();
     let runs_on_c2 = |allocation: &&Value| allocation["NodeName"] == "c2" && allocation["ClientStatus"] == "running";
@@ -203,7 +203,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     })
     .await;
     cluster.lab.set_link(&cluster.clients[1], true);
-    assert_settled(&cluster, &writer, "a second client partition", expected_starts).await;
+    assert_recovered(&cluster, &writer, "a second client partition", expected_starts).await;
     cluster.wait_for_running("lasts", 1).await;
     assert_eq!(running_allocations(&lab_id, "lasts"), before, "the original allocation still runs");
 
@@ -211,19 +211,19 @@ async fn client_partitions_and_loss(lab: Lab) {
     for host in cluster.hosts() {
         host.drop_incoming("meta l4proto udp");
     }
-    assert_stable(&cluster).await;
+    assert_nodes_stay_ready(&cluster).await;
     cluster.wait_for_members().await;
     cluster.wait_for_voters(3).await;
-    assert_settled(&cluster, &writer, "UDP dropped altogether", expected_starts).await;
-    cluster.hosts().for_each(Host::heal);
+    assert_recovered(&cluster, &writer, "UDP dropped altogether", expected_starts).await;
+    cluster.hosts().for_each(Host::clear_drop_rules);
 
     println!("== a tenth of all packets is lost");
     for host in cluster.hosts() {
         host.drop_incoming("numgen random mod 10 0");
     }
-    assert_stable(&cluster).await;
-    cluster.hosts().for_each(Host::heal);
-    assert_settled(&cluster, &writer, "10 % loss", expected_starts).await;
+    assert_nodes_stay_ready(&cluster).await;
+    cluster.hosts().for_each(Host::clear_drop_rules);
+    assert_recovered(&cluster, &writer, "10 % loss", expected_starts).await;
     let (count, failures) = writer.finish(&cluster).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }

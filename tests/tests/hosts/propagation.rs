@@ -7,7 +7,7 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::json;
 
-use super::units::{job, register, until_status};
+use super::units::{job, register, wait_for_alloc_status};
 
 const AGENT_CONFIG: &str = r#"server {
   enabled = true
@@ -73,7 +73,7 @@ async fn propagation(lab: Lab) {
             let host_listing = host
                 .sh(&format!("cd {directory}; mount -t tmpfs none in && touch in/of-host && ls out && touch go"))
                 .await;
-            until_status(&host, &id, "complete").await;
+            wait_for_alloc_status(&host, &id, "complete").await;
             let task_listing = host.sh(&format!("cat {directory}/seen")).await;
             assert_eq!(
                 (task_listing == "of-host\n", host_listing == "of-task\n"),

@@ -9,7 +9,7 @@ use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
-use super::units::{job, last_event, register, until_status};
+use super::units::{job, last_event, register, wait_for_alloc_status};
 
 const AGENT_CONFIG: &str = "data_dir = \"/home/alice/nomadd\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n\
     plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
@@ -21,7 +21,7 @@ async fn as_user(host: &SystemdHost, line: &str) -> String {
     host.run(&[&shell[..], &[&*line]].concat()).await.expect_ok()
 }
 
-async fn until_node_ready(host: &SystemdHost) -> Value {
+async fn wait_until_node_ready(host: &SystemdHost) -> Value {
     wait_until("the node is ready", || async {
         let nodes = host.get("/v1/nodes").await?;
         if nodes[0]["Status"] != "ready" {
@@ -45,7 +45,7 @@ async fn assert_root_only_jobs_are_rejected(host: &SystemdHost) {
     let mut root = job("root", "batch", &[("t", "true")]);
     root["Job"]["TaskGroups"][0]["Tasks"][0]["User"] = json!("root");
     register(host, &root).await;
-    let failed = until_status(host, "root", "failed").await;
+    let failed = wait_for_alloc_status(host, "root", "failed").await;
     let text = last_event(&failed, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot run as user") && text.contains("the agent is not root"), "{text}");
 }
@@ -74,13 +74,13 @@ async fn user_service(lab: Lab) {
         "cp /lab/own/agent.hcl .config/nomadd/; systemctl --user daemon-reload; systemctl --user start nomadd",
     )
     .await;
-    let node = until_node_ready(&host).await;
+    let node = wait_until_node_ready(&host).await;
     assert_eq!(node["Attributes"]["nomadd.user"], "alice", "{node}");
     assert_eq!(node["Drivers"]["exec"]["HealthDescription"], "Driver must run as root");
 
     let script = "trap 'exit 3' USR1; echo I am $(id -un); while :; do sleep 0.1; done";
     register(&host, &job("mine", "service", &[("t", script)])).await;
-    let allocation = until_status(&host, "mine", "running").await;
+    let allocation = wait_for_alloc_status(&host, "mine", "running").await;
     let id = allocation["ID"].as_str().unwrap();
     let list_units = "systemctl --user list-units --plain --no-legend '*.*.*.*.*.service'";
     let units = as_user(&host, list_units).await;
@@ -93,13 +93,13 @@ async fn user_service(lab: Lab) {
 
     // Its tasks survive a restart and a crash of the agent.
     as_user(&host, "systemctl --user restart nomadd").await;
-    until_node_ready(&host).await;
+    wait_until_node_ready(&host).await;
     as_user(&host, "systemctl --user kill -s KILL --kill-whom=main nomadd").await;
-    until_status(&host, "mine", "running").await;
+    wait_for_alloc_status(&host, "mine", "running").await;
     let signal =
         Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" })).unwrap();
     wait_until("the signal request succeeds", || async { host.call::<Value>(signal.clone()).await }).await;
-    let failed = until_status(&host, "mine", "failed").await;
+    let failed = wait_for_alloc_status(&host, "mine", "failed").await;
     assert_eq!(last_event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
     wait_until("the task's unit is removed", || async {
         let units = as_user(&host, list_units).await;
@@ -124,10 +124,10 @@ async fn delegated_cgroup(lab: Lab) {
     let start_command = "systemd-run --unit alices --uid alice -p Delegate=yes -p KillMode=process \
         /lab/bin/nomadd agent -config /lab/own/agent.hcl";
     host.sh(start_command).await;
-    let node = until_node_ready(&host).await;
+    let node = wait_until_node_ready(&host).await;
     assert_eq!(node["Attributes"]["nomadd.user"], "alice", "{node}");
     register(&host, &job("mine", "service", &[("t", "sleep 1000 & exec sleep 1000")])).await;
-    until_status(&host, "mine", "running").await;
+    wait_for_alloc_status(&host, "mine", "running").await;
     let find_cgroup = "find /sys/fs/cgroup -path '*/alices.service/nomad.slice/*.t' -type d";
     wait_until("the task's processes are in their own cgroup", || async {
         let pids = host.sh(&format!("cat $({find_cgroup})/cgroup.procs")).await;
@@ -155,7 +155,7 @@ async fn leak_root_process(host: &SystemdHost) -> Value {
     let script =
         "become --reuid 0 --clear-groups sleep 1000 & until pgrep -u root -x sleep; do sleep 0.1; done; exit 3";
     register(host, &job("left", "batch", &[("t", script)])).await;
-    let terminated = last_event(&until_status(host, "left", "failed").await, "t", "Terminated").clone();
+    let terminated = last_event(&wait_for_alloc_status(host, "left", "failed").await, "t", "Terminated").clone();
     assert_eq!(terminated["Details"]["exit_code"], "3");
     terminated
 }
@@ -167,7 +167,7 @@ fn without_a_cgroup_unkillable_processes_are_reported() {
         host.sh("useradd -m alice").await;
         std::fs::write(host.path("agent.hcl"), AGENT_CONFIG).unwrap();
         host.sh("systemd-run --unit alices --uid alice /lab/bin/nomadd agent -config /lab/own/agent.hcl").await;
-        until_node_ready(&host).await;
+        wait_until_node_ready(&host).await;
         let reported = leak_root_process(&host).await["DisplayMessage"].to_string();
         assert!(reported.contains("processes of another user, which the agent is not permitted to kill"), "{reported}");
     });

@@ -52,7 +52,7 @@ fn recorded_lines(host: &SystemdHost) -> Vec<String> {
 }
 
 /// Waits until tasks have recorded `count` lines, and returns all lines.
-async fn until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
+async fn wait_until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
     wait_until("the tasks have recorded their lines", || async {
         let lines = recorded_lines(host);
         if lines.len() >= count { Ok(lines) } else { Err(lines) }
@@ -61,7 +61,7 @@ async fn until_recorded(host: &SystemdHost, count: usize) -> Vec<String> {
 }
 
 /// Waits until the job's only allocation is running, and returns its ID.
-async fn until_running(host: &SystemdHost) -> String {
+async fn wait_until_running(host: &SystemdHost) -> String {
     wait_until("the job runs", || async {
         let stubs = host.get("/v1/job/web/allocations").await?;
         let running = |stub: &&Value| {
@@ -94,12 +94,12 @@ async fn host_shutdown(lab: Lab, supervisor: &str, systemctl_command: &str) {
         host.call::<Value>(Request::put("/v1/jobs").json(&job()).unwrap()).await.map(drop)
     })
     .await;
-    let id = until_running(&host).await;
-    until_recorded(&host, 2).await;
+    let id = wait_until_running(&host).await;
+    wait_until_recorded(&host, 2).await;
     host.sh(&format!("touch /lab/own/data/alloc/{id}/alloc/data/kept || find /lab/own/data >&2")).await;
 
     host.sh("systemctl restart nomadd").await;
-    assert_eq!(until_running(&host).await, id);
+    assert_eq!(wait_until_running(&host).await, id);
     let mut started = recorded_lines(&host);
     started.sort();
     assert_eq!(started, ["helper up", "server up"], "an agent restart does not affect its tasks");
@@ -116,9 +116,9 @@ async fn host_shutdown(lab: Lab, supervisor: &str, systemctl_command: &str) {
     assert_eq!(recorded_lines(&host)[2..], expected, "{}", host.sh("tail -n50 /lab/own/agent.log").await);
 
     host.start_agent(&agent_config).await;
-    assert_eq!(until_running(&host).await, id, "the same allocation runs again");
+    assert_eq!(wait_until_running(&host).await, id, "the same allocation runs again");
     host.sh(&format!("test -e /lab/own/data/alloc/{id}/alloc/data/kept")).await;
-    let lines = until_recorded(&host, 8).await;
+    let lines = wait_until_recorded(&host, 8).await;
     assert!(lines.len() == 8 && lines[6..].iter().all(|line| line.ends_with(" up")), "both have restarted: {lines:?}");
 }
 
@@ -138,7 +138,7 @@ fn drain_on_shutdown_drains_on_service_stop_but_not_on_restart() {
 }
 
 async fn drain_on_shutdown(lab: Lab) {
-    let first = units::boot(&lab, units::AGENT_CONFIG).await;
+    let first = units::boot_with_agent(&lab, units::AGENT_CONFIG).await;
     let second = SystemdHost::boot(&lab, "second").await;
     let client_block = format!(
         "client {{\n  servers = [\"{}:4647\"]\n  drain_on_shutdown {{\n    deadline = \"5m\"\n  }}\n",
@@ -165,7 +165,7 @@ async fn drain_on_shutdown(lab: Lab) {
     let no_delay = json!({ "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
     (body["Job"]["TaskGroups"][0]["Update"], body["Job"]["TaskGroups"][0]["Migrate"]) = (no_delay.clone(), no_delay);
     units::register(&first, &body).await;
-    let until_running_on = |on_second: bool| {
+    let wait_until_running_on = |on_second: bool| {
         let (first, node) = (&first, &node);
         wait_until("the job runs on the expected node", move || async move {
             let allocations = first.get("/v1/job/web/allocations").await?;
@@ -181,12 +181,12 @@ async fn drain_on_shutdown(lab: Lab) {
             }
         })
     };
-    until_running_on(true).await;
-    until_recorded(&second, 1).await;
+    wait_until_running_on(true).await;
+    wait_until_recorded(&second, 1).await;
     second.sh("systemctl restart nomadd").await;
-    until_running_on(true).await;
+    wait_until_running_on(true).await;
     assert_eq!(recorded_lines(&second), ["up"], "{}", second.agent_log().await);
     second.sh("systemctl stop nomadd").await;
     assert_eq!(recorded_lines(&second), ["up", "ended"], "{}", second.agent_log().await);
-    until_running_on(false).await;
+    wait_until_running_on(false).await;
 }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use nomadd_api::Request;
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};
-use nomadd_tests::wait::until_with_timeout;
+use nomadd_tests::wait::wait_until_with_timeout;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::units::{boot, job, register, until_status};
+use super::units::{boot_with_agent, job, register, wait_for_alloc_status};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const TASKS: usize = 200;
@@ -65,7 +65,7 @@ fn measured_tasks() {
 }
 
 async fn measure_tasks(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     std::fs::write(host.path("timed"), TIMING_WRAPPER).unwrap();
     let install = "for name in bridge firewall portmap; do install -m 755 /lab/own/timed /lab/own/cni/$name; done";
     host.sh(&format!("mkdir /lab/own/cni /lab/own/pipe && mkfifo -m 666 {STARTED_PIPE} && {install}")).await;
@@ -86,11 +86,12 @@ fn measured_logs() {
 }
 
 /// Prints one result as a line of JSON: the median of the samples, and the goal (NaN for none).
-pub fn print_row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f64) {
+pub fn print_result(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f64) {
     samples.sort_by(f64::total_cmp);
     let value = samples[samples.len() / 2];
-    let row = json!({ "name": name, "unit": unit, "better": better, "samples": samples, "value": value, "goal": goal });
-    println!("\n{row}");
+    let result =
+        json!({ "name": name, "unit": unit, "better": better, "samples": samples, "value": value, "goal": goal });
+    println!("\n{result}");
 }
 
 /// A job of shells that report their start and keep running, as units or as containers of an image.
@@ -121,7 +122,7 @@ async fn seconds_to_start(host: &SystemdHost, body: &Value, count: usize) -> f64
 /// Purges a job, and waits until all its units are removed.
 async fn purge(host: &SystemdHost, id: &str) {
     let _response: Value = host.call(Request::delete(format!("/v1/job/{id}")).query("purge", true)).await.unwrap();
-    until_with_timeout(TIMEOUT, "all units are removed", || async {
+    wait_until_with_timeout(TIMEOUT, "all units are removed", || async {
         let remaining = host.task_units().await.len();
         if remaining == 0 { Ok(()) } else { Err(remaining) }
     })
@@ -148,7 +149,7 @@ async fn measure_start_latency(host: &SystemdHost, label: &str, image: Option<&s
         (Some(_), _) => 150.0,
     };
     let name = format!("PUT /v1/jobs to the task's process running, p50: {label}");
-    print_row(&name, "ms", "lower", durations.split_off(WARM_UP_JOBS), goal);
+    print_result(&name, "ms", "lower", durations.split_off(WARM_UP_JOBS), goal);
 }
 
 /// How long the agent idles before its memory is sampled.
@@ -167,7 +168,7 @@ async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Optio
     for _ in 0..3 {
         let seconds = seconds_to_start(host, &shell_job("many", TASKS, image, "host"), TASKS).await;
         start_rates.push(TASKS as f64 / seconds);
-        let ids = until_with_timeout(TIMEOUT, "all allocations are running", || async {
+        let ids = wait_until_with_timeout(TIMEOUT, "all allocations are running", || async {
             let stubs = host.get("/v1/job/many/allocations").await?;
             let running = stubs.as_array().into_iter().flatten().filter(|stub| stub["ClientStatus"] == "running");
             let ids: Vec<String> = running.filter_map(|stub| Some(stub["ID"].as_str()?.to_owned())).collect();
@@ -186,7 +187,7 @@ async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Optio
         let started_at = Instant::now();
         host.sh("systemctl restart nomadd").await;
         for id in &ids {
-            until_with_timeout(TIMEOUT, "the task is adopted", || async {
+            wait_until_with_timeout(TIMEOUT, "the task is adopted", || async {
                 // Only an adopted task has statistics.
                 let stats = host.get(&format!("/v1/client/allocation/{id}/stats")).await?;
                 let adopted = stats["Tasks"].as_object().is_some_and(|tasks| tasks.len() == 1);
@@ -199,15 +200,27 @@ async fn measure_concurrent_starts(host: &SystemdHost, label: &str, image: Optio
         purge(host, "many").await;
     }
     let (rate_goal, executor_memory_goal) = if image.is_some() { (25.0, 2.0) } else { (80.0, 1.0) };
-    print_row(&format!("{TASKS} {label} started, PUT to the last process"), "1/s", "higher", start_rates, rate_goal);
-    print_row(&format!("{TASKS} {label}, systemctl restart to all adopted"), "s", "lower", adoption_times, 1.0);
-    print_row(&format!("{TASKS} {label}: memory per executor"), "MB", "lower", executor_memory, executor_memory_goal);
-    print_row(&format!("{TASKS} {label}: memory of the agent"), "MB", "lower", agent_memory, 60.0);
-    print_row(&format!("{TASKS} {label}: anonymous memory of the agent"), "MB", "lower", agent_anon_memory, f64::NAN);
+    print_result(&format!("{TASKS} {label} started, PUT to the last process"), "1/s", "higher", start_rates, rate_goal);
+    print_result(&format!("{TASKS} {label}, systemctl restart to all adopted"), "s", "lower", adoption_times, 1.0);
+    print_result(
+        &format!("{TASKS} {label}: memory per executor"),
+        "MB",
+        "lower",
+        executor_memory,
+        executor_memory_goal,
+    );
+    print_result(&format!("{TASKS} {label}: memory of the agent"), "MB", "lower", agent_memory, 60.0);
+    print_result(
+        &format!("{TASKS} {label}: anonymous memory of the agent"),
+        "MB",
+        "lower",
+        agent_anon_memory,
+        f64::NAN,
+    );
 }
 
 async fn measure_logs(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     host.sh(&format!("mkdir /lab/own/pipe && mkfifo -m 666 {STARTED_PIPE}")).await;
     for (id, script, amount, unit, goal) in [
         ("lines", "seq 1 10000000", 10_000_000.0, "lines/s", 100_000.0),
@@ -221,9 +234,9 @@ async fn measure_logs(lab: Lab) {
         // Log files on a tmpfs count as the task's memory.
         task["Resources"]["MemoryMB"] = json!(1000);
         let speed = amount / seconds_to_start(&host, &body, 1).await;
-        let events = until_status(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
+        let events = wait_for_alloc_status(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
         assert!(!events.contains("could not be written"), "{events}");
-        print_row(&format!("task log to files and journal: {id}"), unit, "higher", vec![speed], goal);
+        print_result(&format!("task log to files and journal: {id}"), unit, "higher", vec![speed], goal);
     }
     // For comparison, journald's own rate on a unit's output, with as many extra fields as a task has and with none.
     let fields = ["NAMESPACE", "JOB_ID", "GROUP", "TASK", "ALLOC_ID", "NODE_ID"];
@@ -248,6 +261,6 @@ async fn measure_logs(lab: Lab) {
         let rate_command = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
         let journal_command = format!("journalctl --sync && journalctl -q -o short-unix {journal_match}");
         let arrival_rate = host.sh(&format!("{journal_command} | {rate_command}")).await.trim().parse().unwrap();
-        print_row(label, "lines/s", "higher", vec![arrival_rate], goal);
+        print_result(label, "lines/s", "higher", vec![arrival_rate], goal);
     }
 }

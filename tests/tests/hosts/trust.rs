@@ -38,7 +38,7 @@ fn start_agent(lab: &Lab, name: &str, configuration: &str) -> Host {
 }
 
 /// Waits until the host's agent has logged a line that contains all these fragments.
-async fn until_logged(host: &Host, fragments: &[&str]) {
+async fn wait_until_logged(host: &Host, fragments: &[&str]) {
     wait_until(&format!("{} logs {fragments:?}", host.name()), || async {
         let log = host.log("agent");
         let is_logged = log.lines().any(|line| fragments.iter().all(|fragment| line.contains(fragment)));
@@ -81,9 +81,9 @@ async fn untrusted_peers(lab: Lab) {
     let expired = start_agent(&lab, "c2", &client_config("c2", &tls_block("ca", "expired", "client")));
     let foreign = start_agent(&lab, "c3", &client_config("c3", &tls_block("ca", "foreign", "client")));
     let no_tls = start_agent(&lab, "c4", &client_config("c4", ""));
-    until_logged(&expired, &["expired", "tls.cert_file"]).await;
-    until_logged(&foreign, &["another CA", "tls.ca_file"]).await;
-    until_logged(&no_tls, &["tls { rpc = true }"]).await;
+    wait_until_logged(&expired, &["expired", "tls.cert_file"]).await;
+    wait_until_logged(&foreign, &["another CA", "tls.ca_file"]).await;
+    wait_until_logged(&no_tls, &["tls { rpc = true }"]).await;
     assert_eq!(node_count().await, Ok(1), "an untrusted client registered");
 
     // A server with the gossip key and a client certificate joins gossip but not Raft.
@@ -91,7 +91,7 @@ async fn untrusted_peers(lab: Lab) {
         start_agent(&lab, "s7", &server_config("s7", 0, &encrypt_setting(&key), &tls_block("ca", "ca", "client")));
     wait_until("the agent responds", || impostor.get("/v1/agent/self")).await;
     impostor.join_with_retry("10.77.0.1").await;
-    until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
+    wait_until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
     let peers = first.get("/v1/operator/raft/configuration").await.unwrap();
     assert_eq!(peers["Servers"].as_array().unwrap().len(), 1, "{peers}");
 
@@ -106,7 +106,7 @@ async fn untrusted_peers(lab: Lab) {
     let no_key = start_agent(&lab, "s9", &server_config("s9", 0, "", &server_tls));
     for (outsider, message) in [(&wrong_key, "`encrypt`"), (&no_key, "set `encrypt`")] {
         wait_until("the agent responds", || outsider.get("/v1/agent/self")).await;
-        outsider.until_join_fails("10.77.0.1", message).await;
+        outsider.wait_until_join_fails("10.77.0.1", message).await;
     }
     wait_until("undecryptable packets are counted", || async {
         let count = dropped_packets().await;

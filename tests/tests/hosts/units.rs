@@ -44,7 +44,7 @@ fn percent_encode(text: &str) -> String {
         .collect()
 }
 
-pub async fn boot(lab: &Lab, agent_config: &str) -> SystemdHost {
+pub async fn boot_with_agent(lab: &Lab, agent_config: &str) -> SystemdHost {
     let host = SystemdHost::boot(lab, "host").await;
     host.start_agent(agent_config).await;
     wait_until("the node is ready", || async {
@@ -61,7 +61,7 @@ pub async fn register(host: &SystemdHost, job: &Value) {
 }
 
 /// Waits until the only allocation of a job has this status, and returns it.
-pub async fn until_status(host: &SystemdHost, job_id: &str, status: &str) -> Value {
+pub async fn wait_for_alloc_status(host: &SystemdHost, job_id: &str, status: &str) -> Value {
     wait_until(&format!("{job_id} is {status}"), || async {
         let stubs = host.get(&format!("/v1/job/{}/allocations", percent_encode(job_id))).await?;
         match stubs.as_array().and_then(|stubs| stubs.iter().find(|stub| stub["ClientStatus"] == status)) {
@@ -85,7 +85,7 @@ fn short_id(allocation: &Value) -> String {
 
 /// Waits until a task has exactly one unit, and returns its name. An allocation is running as soon as one of its tasks
 /// is.
-pub async fn until_unit(host: &SystemdHost, allocation: &Value, task: &str) -> String {
+pub async fn wait_for_unit(host: &SystemdHost, allocation: &Value, task: &str) -> String {
     let id_prefix = short_id(allocation);
     wait_until("a task has its unit", || async {
         let mut found = Vec::new();
@@ -109,10 +109,10 @@ fn a_task_is_a_unit_with_its_limits_and_its_exit_is_reported() {
 }
 
 async fn limits_and_exits(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     register(&host, &job("web", "service", &[("server", "exec sleep 100000")])).await;
-    let allocation = until_status(&host, "web", "running").await;
-    let unit = until_unit(&host, &allocation, "server").await;
+    let allocation = wait_for_alloc_status(&host, "web", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "server").await;
     assert_eq!(unit, format!("web.g.server.{}.0.service", short_id(&allocation)));
     let slice = format!("nomad-{}.slice", short_id(&allocation));
     assert_eq!(host.unit_property(&unit, "Slice").await, slice);
@@ -152,7 +152,7 @@ async fn limits_and_exits(lab: Lab) {
         register(&host, &job(id, "batch", &[("t", script)])).await;
     }
     for (id, _, code, signal, out_of_memory) in exits {
-        let allocation = until_status(&host, id, "failed").await;
+        let allocation = wait_for_alloc_status(&host, id, "failed").await;
         let details = &last_event(&allocation, "t", "Terminated")["Details"];
         let reported = (details["exit_code"].as_str(), details["oom_killed"].as_str());
         let oom = out_of_memory.to_string();
@@ -181,7 +181,7 @@ async fn limits_and_exits(lab: Lab) {
     // The task ignores its signal, so it is killed after its timeout, and its unit and slice are removed.
     let script = "trap '' INT TERM; touch /lab/own/ignores; while :; do sleep 1; done";
     register(&host, &job("stubborn", "service", &[("t", script)])).await;
-    let stubborn = until_status(&host, "stubborn", "running").await;
+    let stubborn = wait_for_alloc_status(&host, "stubborn", "running").await;
     wait_until("the task ignores signals", || async {
         if host.path("ignores").exists() { Ok(()) } else { Err("not yet") }
     })
@@ -214,15 +214,15 @@ fn exec_task_runs_as_an_isolated_unit_and_outlives_the_agent() {
 }
 
 async fn isolated_task(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let script = "trap 'exit 3' USR1; echo up $$ $(id -un) $(ls -d /root /home 2>/dev/null) \
         $(cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null); \
         while :; do sleep 0.1; done";
     let mut exec_job = job("inside", "service", &[("t", script)]);
     exec_job["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
     register(&host, &exec_job).await;
-    let allocation = until_status(&host, "inside", "running").await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let allocation = wait_for_alloc_status(&host, "inside", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     let path = host.unit_property(&unit, "ControlGroup").await;
     wait_until("the task prints its PID, user and memory limit", || async {
         let output = host.sh("cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null").await;
@@ -236,7 +236,7 @@ async fn isolated_task(lab: Lab) {
         "cat /sys/fs/cgroup/memory{}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{}/memory.max";
     assert_eq!(host.sh(&read_limit_command.replace("{}", &path)).await.trim(), (32 << 20).to_string());
     host.kill_agent().await;
-    until_status(&host, "inside", "running").await;
+    wait_for_alloc_status(&host, "inside", "running").await;
     assert!(host.sh(&list_pids).await.split_whitespace().any(|candidate| candidate == pid), "the task keeps its PID");
     host.sh(&format!("kill -USR1 {pid}")).await;
     wait_until("its exit is reported", || async {
@@ -258,7 +258,7 @@ fn unit_names_of_invalid_or_similar_ids_do_not_collide() {
 }
 
 async fn unit_names(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let long = "x".repeat(300);
     let ids = ["web", "web-api", "web_api", "a/b", "größe-ж", "memory", "ж", &long];
     for id in ids {
@@ -266,9 +266,9 @@ async fn unit_names(lab: Lab) {
     }
     let mut units = BTreeMap::new();
     for id in ids {
-        let allocation = until_status(&host, id, "running").await;
+        let allocation = wait_for_alloc_status(&host, id, "running").await;
         for task in ["a-b", "a_b"] {
-            let unit = until_unit(&host, &allocation, task).await;
+            let unit = wait_for_unit(&host, &allocation, task).await;
             let description = host.unit_property(&unit, "Description").await;
             assert!(description.contains(&format!("task {task} of {id}.g,")), "{description}");
             assert!(units.insert(unit, (id, task)).is_none());
@@ -291,11 +291,11 @@ fn tasks_survive_agent_dbus_and_systemd_restarts_and_only_orphans_are_removed() 
 }
 
 async fn restarts(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let script = "trap 'exit 3' USR1; echo $$ >>/lab/own/pids; while :; do sleep 0.1; done";
     register(&host, &job("stays", "service", &[("t", script)])).await;
-    let allocation = until_status(&host, "stays", "running").await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let allocation = wait_for_alloc_status(&host, "stays", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     let node_id = allocation["NodeID"].as_str().unwrap();
     let fields = |node_id: &str, allocation: &str| {
         let fields = [format!("NODE_ID={node_id}"), format!("ALLOC_ID={allocation}"), "TASK=t".to_owned()];
@@ -309,7 +309,7 @@ async fn restarts(lab: Lab) {
         host.sh(&format!("systemd-run --slice nomad.slice --unit {name}.service {fields} sleep 10000")).await;
     }
     host.kill_agent().await;
-    until_status(&host, "stays", "running").await;
+    wait_for_alloc_status(&host, "stays", "running").await;
     wait_until("the orphaned unit is removed", || async {
         let units = host.task_units().await;
         let mut expected = vec![format!("{foreign}.service"), format!("{unlabelled}.service"), unit.clone()];
@@ -324,15 +324,15 @@ async fn restarts(lab: Lab) {
     host.sh(&format!("{create_target_command} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
     assert!(host.task_units().await.contains(&unit), "the task's unit was stopped");
     host.sh("systemctl start nomadd").await;
-    until_status(&host, "stays", "running").await;
+    wait_for_alloc_status(&host, "stays", "running").await;
 
     host.sh("systemctl daemon-reexec").await;
     host.sh("systemctl restart dbus.service").await;
     register(&host, &job("after", "batch", &[("t", "true")])).await;
-    until_status(&host, "after", "complete").await;
+    wait_for_alloc_status(&host, "after", "complete").await;
     host.sh("systemctl restart dbus.service && systemctl daemon-reexec").await;
     register(&host, &job("again", "batch", &[("t", "true")])).await;
-    until_status(&host, "again", "complete").await;
+    wait_for_alloc_status(&host, "again", "complete").await;
 
     // The process never changed, and the agent still supervises it.
     let pids = std::fs::read_to_string(host.path("pids")).unwrap();
@@ -340,20 +340,20 @@ async fn restarts(lab: Lab) {
     let id = allocation["ID"].as_str().unwrap();
     let signal = Request::put(format!("/v1/client/allocation/{id}/signal")).json(&json!({ "Signal": "SIGUSR1" }));
     let _: Value = host.call(signal.unwrap()).await.unwrap();
-    let failed = until_status(&host, "stays", "failed").await;
+    let failed = wait_for_alloc_status(&host, "stays", "failed").await;
     assert_eq!(last_event(&failed, "t", "Terminated")["Details"]["exit_code"], "3");
 }
 
 #[test]
-fn agent_with_a_new_state_dir_logs_untracked_units() {
+fn agent_with_a_new_state_dir_logs_units_that_it_does_not_know() {
     with_lab(new_state_dir);
 }
 
 async fn new_state_dir(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     register(&host, &job("web", "service", &[("t", "exec sleep 10000")])).await;
-    let allocation = until_status(&host, "web", "running").await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let allocation = wait_for_alloc_status(&host, "web", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     host.start_agent(&AGENT_CONFIG.replace("client {\n", "client {\n  state_dir = \"/lab/own/new\"\n")).await;
     wait_until("the log explains how to stop the unit", || async {
@@ -370,12 +370,12 @@ fn executor_crash_kills_its_task_and_is_reported() {
 }
 
 async fn executor_crash(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     register(&host, &job("web", "service", &[("t", "setsid sleep 10000 & exec sleep 10000")])).await;
-    let allocation = until_status(&host, "web", "running").await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let allocation = wait_for_alloc_status(&host, "web", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     host.sh(&format!("systemctl kill -s KILL --kill-whom=main {unit}")).await;
-    let failed = until_status(&host, "web", "failed").await;
+    let failed = wait_for_alloc_status(&host, "web", "failed").await;
     let details = &last_event(&failed, "t", "Terminated")["Details"];
     assert_eq!(details["exit_message"], "the task's executor died, so the task was killed", "{details}");
     wait_until("the task's processes and unit are removed", || async {
@@ -391,10 +391,10 @@ fn watchdog_restarts_a_hung_agent_and_tasks_keep_running() {
 }
 
 async fn watchdog(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let script = "echo $$ >>/lab/own/pids; exec sleep 10000";
     register(&host, &job("stays", "service", &[("t", script)])).await;
-    until_status(&host, "stays", "running").await;
+    wait_for_alloc_status(&host, "stays", "running").await;
     let directory = "/run/systemd/system/nomadd.service.d";
     let short_watchdog =
         format!("mkdir {directory} && printf '[Service]\\nWatchdogSec=10\\n' >{directory}/sooner.conf");
@@ -407,7 +407,7 @@ async fn watchdog(lab: Lab) {
         if state == "active" && pid != old_pid && pid != "0" { Ok(()) } else { Err((state, pid)) }
     })
     .await;
-    until_status(&host, "stays", "running").await;
+    wait_for_alloc_status(&host, "stays", "running").await;
     let pids = std::fs::read_to_string(host.path("pids")).unwrap();
     assert_eq!(pids.lines().count(), 1, "the task was started once: {pids}");
 }
@@ -418,7 +418,7 @@ fn reload_changes_the_log_level() {
 }
 
 async fn reload_log_level(lab: Lab) {
-    let host = boot(&lab, &format!("log_level = \"ERROR\"\n{AGENT_CONFIG}")).await;
+    let host = boot_with_agent(&lab, &format!("log_level = \"ERROR\"\n{AGENT_CONFIG}")).await;
     let file = host.path("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("ERROR", "INFO")).unwrap();
@@ -438,19 +438,19 @@ fn dbus_outage_is_reported_and_tasks_keep_running() {
 }
 
 async fn no_bus(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     register(&host, &job("stays", "service", &[("t", "exec sleep 10000")])).await;
-    until_status(&host, "stays", "running").await;
+    wait_for_alloc_status(&host, "stays", "running").await;
     host.sh("systemctl stop dbus.socket dbus.service").await;
     register(&host, &job("cannot", "batch", &[("t", "true")])).await;
-    let allocation = until_status(&host, "cannot", "failed").await;
+    let allocation = wait_for_alloc_status(&host, "cannot", "failed").await;
     let text = last_event(&allocation, "t", "Driver Failure")["DisplayMessage"].to_string();
     assert!(text.contains("cannot start the task as systemd unit cannot.g.t."), "{text}");
     assert!(text.contains("D-Bus or systemd does not respond"), "{text}");
-    until_status(&host, "stays", "running").await;
+    wait_for_alloc_status(&host, "stays", "running").await;
     host.sh("systemctl start dbus.socket").await;
     register(&host, &job("can", "batch", &[("t", "true")])).await;
-    until_status(&host, "can", "complete").await;
+    wait_for_alloc_status(&host, "can", "complete").await;
     let task_files = host.sh("ls /lab/own/data/client/allocations/*/tasks 2>/dev/null; true").await;
     assert!(!task_files.contains("executor.sock"), "{task_files}");
 }
@@ -461,18 +461,18 @@ fn tasks_run_without_units_when_dbus_cannot_pass_sockets() {
 }
 
 async fn no_fd_passing(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     register(&host, &job("before", "service", &[("t", "exec sleep 10000")])).await;
-    let allocation = until_status(&host, "before", "running").await;
-    let unit = until_unit(&host, &allocation, "t").await;
+    let allocation = wait_for_alloc_status(&host, "before", "running").await;
+    let unit = wait_for_unit(&host, &allocation, "t").await;
     host.sh("systemctl stop nomadd").await;
     // This blocks passing file descriptors over the bus, as SELinux may.
     let limit = "<busconfig><limit name=\"max_message_unix_fds\">0</limit></busconfig>";
     host.sh(&format!("echo '{limit}' >/etc/dbus-1/system-local.conf && systemctl reload dbus.service")).await;
     host.start_agent(&AGENT_CONFIG.replace("  supervisor = \"systemd\"\n", "")).await;
-    until_status(&host, "before", "running").await;
+    wait_for_alloc_status(&host, "before", "running").await;
     register(&host, &job("after", "service", &[("t", "exec sleep 10000")])).await;
-    until_status(&host, "after", "running").await;
+    wait_for_alloc_status(&host, "after", "running").await;
     assert_eq!(host.task_units().await, [unit]);
     wait_until("the log reports the reason", || async {
         let log = host.agent_log().await;
@@ -487,7 +487,7 @@ fn agent_refuses_to_start_in_a_private_mount_namespace() {
 }
 
 async fn private_mounts(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let directory = "/run/systemd/system/nomadd.service.d";
     let harden = format!("mkdir {directory} && printf '[Service]\\nProtectSystem=yes\\n' >{directory}/harden.conf");
     // systemd keeps retrying the start.
@@ -506,10 +506,10 @@ fn task_output_is_copied_to_the_journal_with_job_fields() {
 }
 
 async fn journal(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let script = "echo fine; echo broken >&2; printf 'the end'";
     register(&host, &job("web", "batch", &[("t", script)])).await;
-    let allocation = until_status(&host, "web", "complete").await;
+    let allocation = wait_for_alloc_status(&host, "web", "complete").await;
     let lines = wait_until("the lines arrive", || async {
         let printed = host.run(&["journalctl", "-o", "json", "--no-pager", "NOMAD_JOB_ID=web"]).await.stdout;
         let lines: Vec<Value> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -540,8 +540,8 @@ async fn journal(lab: Lab) {
     unlogged["Job"]["TaskGroups"][0]["Tasks"][0]["LogConfig"]["Disabled"] = json!(true);
     register(&host, &unlogged).await;
     register(&host, &job("flood", "batch", &[("t", "seq 1 50000")])).await;
-    until_status(&host, "silent", "complete").await;
-    until_status(&host, "flood", "complete").await;
+    wait_for_alloc_status(&host, "silent", "complete").await;
+    wait_for_alloc_status(&host, "flood", "complete").await;
     let logged = host.run(&["journalctl", "-o", "cat", "--no-pager", "NOMAD_JOB_ID=silent"]).await.stdout;
     assert!(!logged.contains("secret"), "{logged}");
     wait_until("every line is in the journal or reported as only in the file", || async {
@@ -562,12 +562,12 @@ fn a_foreign_unit_with_the_same_name_is_left_alone_and_reported() {
 }
 
 async fn unit_name_conflict(lab: Lab) {
-    let host = boot(&lab, AGENT_CONFIG).await;
+    let host = boot_with_agent(&lab, AGENT_CONFIG).await;
     let mut body = job("web", "service", &[("t", "exec sleep 10000")]);
     body["Job"]["TaskGroups"][0]["RestartPolicy"] =
         json!({ "Attempts": 9, "Mode": "fail", "Interval": 600_000_000_000_u64, "Delay": 1_000_000 });
     register(&host, &body).await;
-    let allocation = until_status(&host, "web", "running").await;
+    let allocation = wait_for_alloc_status(&host, "web", "running").await;
     let (id, id_prefix) = (allocation["ID"].as_str().unwrap().to_owned(), short_id(&allocation));
     let restart_path = format!("/v1/client/allocation/{id}/restart");
     let restart = || Request::put(restart_path.clone()).json(&json!({})).unwrap();

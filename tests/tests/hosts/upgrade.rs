@@ -6,11 +6,11 @@
 //! namespaces on a private bridge.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, server_config, with_lab};
+use nomadd_tests::lab::{BackgroundWriter, Host, Lab, LabCluster, server_config, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::{Value, json};
 
-use super::crashes::assert_undisturbed;
+use super::crashes::assert_no_restarts_or_lost_writes;
 
 const REHEARSAL_PATH: &str = "/v1/operator/rehearsal";
 /// Makes an agent act as the next release.
@@ -24,8 +24,8 @@ fn rolling_upgrade_enables_new_commands_once_all_servers_support_them() {
 async fn upgrade(lab: Lab) {
     let cluster = LabCluster::form(lab, 3, 3, |_| ()).await;
     cluster.run_service("web", 10).await;
-    let writer = Writer::start(&cluster);
-    assert_undisturbed(&cluster, &writer, "start-up").await;
+    let writer = BackgroundWriter::start(&cluster);
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "start-up").await;
     wait_until("the current release returns 404 for the path", || async {
         match cluster.servers[0].get(REHEARSAL_PATH).await {
             Err(error) if error.contains("404") => Ok(()),
@@ -58,7 +58,7 @@ async fn upgrade(lab: Lab) {
             assert!(rejection.contains("needs command set 3"), "{rejection}");
             assert!(!rejection.contains("s1.global") || index > 0, "{rejection}");
         }
-        assert_undisturbed(&cluster, &writer, &format!("the upgrade of {}", server.name())).await;
+        assert_no_restarts_or_lost_writes(&cluster, &writer, &format!("the upgrade of {}", server.name())).await;
     }
     wait_until("the new command is accepted", || submit_note(&cluster.servers[0], "upgraded")).await;
     for server in &cluster.servers {
@@ -70,7 +70,7 @@ async fn upgrade(lab: Lab) {
     }
     for client in &cluster.clients {
         restart_as_next_release(client).await;
-        assert_undisturbed(&cluster, &writer, &format!("the upgrade of {}", client.name())).await;
+        assert_no_restarts_or_lost_writes(&cluster, &writer, &format!("the upgrade of {}", client.name())).await;
     }
 
     // Downgrades are refused: a server of the previous release exits with the reason and leaves its data unchanged.
@@ -80,7 +80,7 @@ async fn upgrade(lab: Lab) {
     assert_eq!(rejection.code, 1, "{rejection:?}");
     assert!(rejection.stderr.contains("needs command set 3 of a newer release"), "{rejection:?}");
     LabCluster::start_agent(downgraded);
-    assert_undisturbed(&cluster, &writer, "a downgrade attempt").await;
+    assert_no_restarts_or_lost_writes(&cluster, &writer, "a downgrade attempt").await;
 
     // A new server of the previous release is not admitted either.
     let old_server = cluster.lab.add_host("late");

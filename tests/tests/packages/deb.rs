@@ -171,14 +171,14 @@ fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
 
     dpkg(&root, &["-i", &package.display().to_string()]);
     fs::write(root.join("var/lib/nomadd/PURGE"), "").unwrap();
-    let (share, mount_point) = (directory.path().join("share"), root.join("var/lib/nomadd/alloc/the share"));
-    fs::create_dir(&share).unwrap();
+    let (bind_source, mount_point) = (directory.path().join("share"), root.join("var/lib/nomadd/alloc/the share"));
+    fs::create_dir(&bind_source).unwrap();
     fs::create_dir_all(&mount_point).unwrap();
-    fs::write(share.join("kept"), "").unwrap();
-    if !Command::new("mount").arg("--bind").args([&share, &mount_point]).status().unwrap().success() {
+    fs::write(bind_source.join("kept"), "").unwrap();
+    if !Command::new("mount").arg("--bind").args([&bind_source, &mount_point]).status().unwrap().success() {
         eprintln!("SKIPPED: nothing can be mounted here");
     }
     dpkg(&root, &["-P", "nomadd"]);
     assert!(!root.join("var/lib/nomadd").exists(), "data is removed on request");
-    assert!(share.join("kept").exists(), "mounted data is not purged");
+    assert!(bind_source.join("kept").exists(), "mounted data is not purged");
 }

@@ -81,23 +81,23 @@ async fn upgrade_with_running_task(lab: Lab, first: String, second: String) {
     let group = format!("group \"g\" {{\nephemeral_disk {{\n  size = 110\n}}\n{task}\n}}");
     fs::write(host.path("web.nomad.hcl"), format!("job \"web\" {{\n{group}\n}}\n")).unwrap();
     host.sh("rpm -i --nodeps /lab/own/first.rpm && cp /lab/own/site.hcl /etc/nomad.d && systemctl start nomadd").await;
-    let until_succeeds = async |line: &str| {
+    let retry_until_success = async |line: &str| {
         wait_until(line, || async {
             let output = host.run(&["sh", "-c", line]).await;
             if output.code == 0 { Ok(output.stdout) } else { Err((output, host.agent_log().await)) }
         })
         .await
     };
-    until_succeeds("/usr/bin/nomadctl job run -detach /lab/own/web.nomad.hcl").await;
+    retry_until_success("/usr/bin/nomadctl job run -detach /lab/own/web.nomad.hcl").await;
     // Only a task that the agent supervises can be signalled.
     let signal_task = "/usr/bin/nomadctl alloc signal -s SIGCONT $(/usr/bin/nomadctl job allocs -t '{{range .}}{{.ID}}{{end}}' web) t";
-    until_succeeds(signal_task).await;
-    let (agent, task) = (host.unit_property("nomadd", "MainPID").await, until_succeeds("pgrep -x sleep").await);
+    retry_until_success(signal_task).await;
+    let (agent, task) = (host.unit_property("nomadd", "MainPID").await, retry_until_success("pgrep -x sleep").await);
 
     let text = host.sh("rpm -U --nodeps /lab/own/second.rpm").await;
     assert!(text.ends_with("nomadd: restarting the agent; its tasks go on\n"), "{text}");
     assert_ne!(host.unit_property("nomadd", "MainPID").await, agent);
-    until_succeeds(signal_task).await;
+    retry_until_success(signal_task).await;
     assert_eq!(host.sh("pgrep -x sleep").await, task);
 
     host.sh("rpm -e nomadd").await;

@@ -100,9 +100,9 @@ fn no_binary_needs_a_libc_newer_than_2_34() {
     }
     for name in ["nomadd", "nomadctl", "nomadd-executor", "nomadd-launcher", "nomadd-image"] {
         let symbols = run_ok(Command::new("objdump").arg("-T").arg(binary(name)));
-        let minor =
+        let glibc_minor_version =
             |word: &str| word.trim_matches(['(', ')']).strip_prefix("GLIBC_2.")?.split('.').next()?.parse().ok();
-        let newest: u32 = symbols.split_whitespace().filter_map(minor).max().unwrap();
+        let newest: u32 = symbols.split_whitespace().filter_map(glibc_minor_version).max().unwrap();
         assert!(newest <= 34, "{name} needs GLIBC_2.{newest}");
     }
 }

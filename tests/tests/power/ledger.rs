@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nomadd_api::{Client, Request};
 use nomadd_tests::vm::SECTOR_SIZE;
-use nomadd_tests::wait::until_with_timeout;
+use nomadd_tests::wait::wait_until_with_timeout;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
@@ -53,12 +53,12 @@ impl Ledger {
     }
 
     async fn write_loop(self, api: Client, writer: u64) {
-        let mut job = None;
+        let mut job_to_purge = None;
         loop {
             let (key, value, request) = {
                 let mut records = self.records();
                 records.sequence += 1;
-                let (key, value, request) = next_write(writer, records.sequence, &mut job);
+                let (key, value, request) = next_write(writer, records.sequence, &mut job_to_purge);
                 records.in_flight_writes.insert(key.clone(), value.clone());
                 (key, value, request)
             };
@@ -80,7 +80,7 @@ impl Ledger {
     /// Waits for `count` more acknowledgements.
     pub async fn wait_for_acks(&self, count: u64, console: impl Fn() -> String) {
         let target = self.acknowledged() + count;
-        until_with_timeout(TIMEOUT, "the writes are acknowledged", || async {
+        wait_until_with_timeout(TIMEOUT, "the writes are acknowledged", || async {
             let records = self.records();
             if let Some(failure) = &records.failure {
                 panic!("a write failed: {failure}\n{}", console());
@@ -132,9 +132,9 @@ impl Ledger {
 
 /// A writer's next write: mostly new namespaces, also overwrites of the writer's own namespace, and multi-sector jobs
 /// of which every other one is purged.
-fn next_write(writer: u64, number: u64, job: &mut Option<String>) -> (Key, Option<String>, Request) {
+fn next_write(writer: u64, number: u64, job_to_purge: &mut Option<String>) -> (Key, Option<String>, Request) {
     let put = |path: &str, body: &Value| Request::put(path).json(body).unwrap();
-    if let Some(id) = job.take_if(|_| number % 8 > 3) {
+    if let Some(id) = job_to_purge.take_if(|_| number % 8 > 3) {
         let request = Request::delete(format!("/v1/job/{id}")).query("purge", true);
         return (Key::Job(id), None, request);
     }
@@ -149,7 +149,7 @@ fn next_write(writer: u64, number: u64, job: &mut Option<String>) -> (Key, Optio
                 "Tasks": [{ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } }],
             }],
         } });
-        *job = Some(id.clone()).filter(|_| number.is_multiple_of(8));
+        *job_to_purge = Some(id.clone()).filter(|_| number.is_multiple_of(8));
         return (Key::Job(id), Some(value), put("/v1/jobs", &body));
     }
     let name = if number % 8 == 2 { format!("again-{writer}") } else { format!("once-{number}") };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nomadd_api::{Client, Request};
 use nomadd_tests::agent::{binary, free_port};
 use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, PowerCut, Vm, VmConfig, api_client};
-use nomadd_tests::wait::{until_with_timeout, wait_until};
+use nomadd_tests::wait::{wait_until, wait_until_with_timeout};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -119,16 +119,16 @@ impl Server {
             initrd: self.initrd.clone(),
             kernel_args: String::new(),
             memory_mib: MEMORY_MIB,
-            disks: vec![self.disk.attach(self.directory.path())],
-            images: Vec::new(),
+            disk_sockets: vec![self.disk.attach(self.directory.path())],
+            disk_images: Vec::new(),
             processors: 1,
-            reboot: OnReboot::PowerOff,
+            on_reboot: OnReboot::PowerOff,
             port_forwards: vec![(self.port, 4646)],
         };
         let console = self.directory.path().join(format!("console-{}", self.boots));
         let mut machine = Vm::boot(&vm_config, &console);
         let api = api_client(self.port);
-        let boot_result = until_with_timeout(TIMEOUT, "the server serves", || {
+        let boot_result = wait_until_with_timeout(TIMEOUT, "the server serves", || {
             assert!(machine.is_running(), "the machine powered off: {}", machine.console_tail());
             let exit_output = machine.console().contains(EXIT_MESSAGE).then(|| machine.console_tail());
             let console_tail = machine.console_tail();
@@ -187,7 +187,7 @@ impl Server {
         let mut content = Content::new();
         let api = self.api();
         let list = async |path: &str| {
-            until_with_timeout(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value
+            wait_until_with_timeout(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value
         };
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for namespace in list("/v1/namespaces").await {

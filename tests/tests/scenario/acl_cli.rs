@@ -9,7 +9,7 @@ use nomadd_tests::Agent;
 use nomadd_tests::agent::{binary, free_port};
 use nomadd_tests::ctl::parse_value;
 
-use super::cli_jobs::transcript::Session;
+use super::cli_jobs::transcript::RecordedSession;
 
 async fn start_acl_agent() -> Agent {
     Agent::start(&["-dev"], "acl {\n  enabled = true\n}\n").await
@@ -18,7 +18,7 @@ async fn start_acl_agent() -> Agent {
 #[tokio::test(flavor = "multi_thread")]
 async fn acl_commands_match_the_recording() {
     let agent = start_acl_agent().await;
-    let Some(mut session) = Session::open("07-acl", &agent) else { return };
+    let Some(mut session) = RecordedSession::open("07-acl", &agent) else { return };
     session.replay(&[1, 2, 3, 4]).await;
     for (number, token) in [(5, "ffffffff-aaaa-bbbb-cccc-dddddddddddd"), (6, "nonsense")] {
         session.token = token.to_owned();

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use nomadd_tests::Agent;
 
-use super::containers::{run_for_output, run_job, task_events, until_status};
+use super::containers::{run_for_output, run_job, task_events, until_allocation_status};
 use super::jobs;
 
 /// Serves these bytes at every path to requests with the header `X-Token: hunter2`, and returns the address.
@@ -35,12 +35,12 @@ async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
     let agent =
         Agent::start(&["-dev"], "client {\n  artifact {\n    decompression_size_limit = \"1MB\"\n  }\n}\n").await;
     agent.wait_until_node_ready().await;
-    let pack =
+    let shell_output =
         |script: &str| Command::new("sh").args(["-c", script]).current_dir(agent.path()).output().unwrap().stdout;
-    let app = serve(pack(
+    let app = serve(shell_output(
         "mkdir app-1 && printf '#!/bin/sh\\necho unpacked\\n' > app-1/tool && chmod +x app-1/tool && tar cz app-1",
     ));
-    let (text, bomb) = (serve(b"abc".to_vec()), serve(pack("head -c 2000000 /dev/zero | gzip")));
+    let (text, decompression_bomb) = (serve(b"abc".to_vec()), serve(shell_output("head -c 2000000 /dev/zero | gzip")));
     let block = |source: &str, extra: &str| {
         format!("artifact {{\n  source = \"{source}\"\n  headers {{\n    X-Token = \"hunter2\"\n  }}\n  {extra}\n}}\n")
     };
@@ -56,8 +56,9 @@ async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
     assert_eq!(run_for_output(&agent, "good", &job("good", script, &blocks.concat())).await.trim(), "unpacked\nabcabc");
 
     let program = block(&format!("http://{}/app.sh", serve(b"#!/bin/sh\necho ran\n".to_vec())), "");
-    let direct = job("direct", "", &program).replace("command = \"/bin/sh\"", "command = \"local/app.sh\"");
-    assert_eq!(run_for_output(&agent, "direct", &direct).await.trim(), "ran");
+    let artifact_as_command_job =
+        job("direct", "", &program).replace("command = \"/bin/sh\"", "command = \"local/app.sh\"");
+    assert_eq!(run_for_output(&agent, "direct", &artifact_as_command_job).await.trim(), "ran");
 
     for (name, source, reason) in [
         (
@@ -65,10 +66,10 @@ async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
             format!("http://me:hunter2@{text}/f?key=hunter2&checksum=md5:{}", "0".repeat(32)),
             "checksums did not match",
         ),
-        ("bomb", format!("http://{bomb}/f.gz"), "client.artifact.decompression_size_limit"),
+        ("bomb", format!("http://{decompression_bomb}/f.gz"), "client.artifact.decompression_size_limit"),
     ] {
         run_job(&agent, name, &job(name, "true", &block(&source, ""))).await;
-        let allocation = until_status(&agent, name, "failed").await;
+        let allocation = until_allocation_status(&agent, name, "failed").await;
         let events = task_events(&allocation);
         assert!(events.contains("Failed Artifact Download") && events.contains(reason), "{events}");
         assert!(!allocation["TaskStates"].to_string().contains("hunter2"), "{events}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nomadd_api::Request;
 use nomadd_tests::agent::{binary, free_port};
 use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, Vm, VmConfig, api_client, is_available};
-use nomadd_tests::wait::until_with_timeout;
+use nomadd_tests::wait::wait_until_with_timeout;
 use serde_json::{Value, json};
 
 /// The timeout of each step on an emulated machine on a busy host.
@@ -49,10 +49,10 @@ async fn all_task_limits_are_applied_on_cgroup_v2() {
         initrd: archive,
         kernel_args: String::new(),
         memory_mib: 768,
-        disks: vec![disk.attach(directory.path())],
-        images: Vec::new(),
+        disk_sockets: vec![disk.attach(directory.path())],
+        disk_images: Vec::new(),
         processors: 1,
-        reboot: OnReboot::PowerOff,
+        on_reboot: OnReboot::PowerOff,
         port_forwards: vec![(port, 4646)],
     };
     let machine = Vm::boot(&vm_config, &directory.path().join("console"));
@@ -60,7 +60,7 @@ async fn all_task_limits_are_applied_on_cgroup_v2() {
         let result = tokio::time::timeout(Duration::from_secs(20), api_client(port).call::<Value>(request)).await;
         result.map_err(|_| "no response".to_owned())?.map(|response| response.value).map_err(|error| error.to_string())
     };
-    let node = until_with_timeout(TIMEOUT, "the node is ready", || async {
+    let node = wait_until_with_timeout(TIMEOUT, "the node is ready", || async {
         let nodes = call_api(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.console_tail()))?;
         if nodes[0]["Status"] == "ready" {
             Ok(nodes[0]["ID"].clone())
@@ -69,7 +69,7 @@ async fn all_task_limits_are_applied_on_cgroup_v2() {
         }
     })
     .await;
-    let node = until_with_timeout(TIMEOUT, "the node can be read", || async {
+    let node = wait_until_with_timeout(TIMEOUT, "the node can be read", || async {
         let detail = call_api(Request::get(format!("/v1/node/{}", node.as_str().unwrap()))).await?;
         if detail["ID"] == node { Ok(detail) } else { Err(detail.to_string()) }
     })
@@ -93,12 +93,12 @@ async fn all_task_limits_are_applied_on_cgroup_v2() {
                     "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1 } }],
             }],
         } });
-        until_with_timeout(TIMEOUT, "the job is registered", || async {
+        wait_until_with_timeout(TIMEOUT, "the job is registered", || async {
             let registered = call_api(Request::put("/v1/jobs").json(&job).unwrap()).await?;
             if registered["EvalID"].is_string() { Ok(()) } else { Err(registered.to_string()) }
         })
         .await;
-        let id = until_with_timeout(TIMEOUT, "the task is complete", || async {
+        let id = wait_until_with_timeout(TIMEOUT, "the task is complete", || async {
             let stubs = call_api(Request::get(format!("/v1/job/{driver}/allocations"))).await?;
             assert_ne!(stubs[0]["ClientStatus"], "failed", "{}", stubs[0]["TaskStates"]);
             if stubs[0]["ClientStatus"] == "complete" { Ok(stubs[0]["ID"].clone()) } else { Err(stubs.to_string()) }

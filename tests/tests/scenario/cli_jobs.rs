@@ -11,10 +11,10 @@ use std::io::{BufRead as _, Write as _};
 
 use nomadd_tests::ctl::parse_value;
 use nomadd_tests::{Agent, cluster, wait_until};
-use transcript::Session;
+use transcript::RecordedSession;
 
-const STATUS_KEYS: &[&str] = &["Status", "Description"];
-const CLIENT_STATUS_KEYS: &[&str] =
+const STATUS_LINE_PREFIXES: &[&str] = &["Status", "Description"];
+const CLIENT_STATUS_LINE_PREFIXES: &[&str] =
     &["Client Status", "Client Description", "Desired Status", "Task \"", "Total Restarts"];
 
 async fn until_deployment(agent: &Agent, job: &str, version: u64) -> String {
@@ -49,7 +49,7 @@ async fn until_events(agent: &Agent, id: &str, expected_events: &[&str]) {
 #[ignore = "slow: the recorded job files wait out their progress deadlines"]
 async fn rolling_updates_match_the_recording() {
     let agent = Agent::dev().await;
-    let Some(session) = Session::open("03-rolling-update", &agent) else { return };
+    let Some(session) = RecordedSession::open("03-rolling-update", &agent) else { return };
     // The recorded deadlines are multiples of the reschedule delay, so the state in which they expire would depend on
     // the load. These fall between two attempts, when the failed allocation waits for its replacement.
     replace_in_file(&agent, "roll-v4-broken-revert.nomad.hcl", "\"20s\"", "\"18s\"");
@@ -67,7 +67,7 @@ async fn rolling_updates_match_the_recording() {
     session.replay_with(12, &canary, &[]).await;
     session.replay_with(14, &canary, &[]).await;
     session.replay(&[15, 18]).await;
-    session.replay_with(16, "", STATUS_KEYS).await;
+    session.replay_with(16, "", STATUS_LINE_PREFIXES).await;
 
     session.replay(&[20]).await;
     let paused = until_deployment(&agent, "roll", 5).await;
@@ -86,7 +86,7 @@ async fn rolling_updates_match_the_recording() {
     session.replay(&[43, 44]).await;
     until_deployment(&agent, "race", 0).await;
     session.replay(&[45]).await;
-    session.replay_until_match(49, "", STATUS_KEYS).await;
+    session.replay_until_match(49, "", STATUS_LINE_PREFIXES).await;
     session.replay_with(47, "", &["* race 0"]).await;
     session.replay(&[50]).await;
     session.replay_until_match(51, "", &["Status", "Description", "Future Rescheduling", "g "]).await;
@@ -95,7 +95,7 @@ async fn rolling_updates_match_the_recording() {
 #[tokio::test(flavor = "multi_thread")]
 async fn periodic_and_parameterized_jobs_and_actions_match_the_recording() {
     let agent = Agent::dev().await;
-    let Some(session) = Session::open("04-batch-periodic-system", &agent) else { return };
+    let Some(session) = RecordedSession::open("04-batch-periodic-system", &agent) else { return };
     agent.write_file("big.bin", &"x".repeat(17_000));
     session.replay(&[1, 14, 15, 16, 18, 19, 20, 25, 26, 27, 28, 33, 34, 75]).await;
     let child = parse_value(&session.replay_with(36, "", &[]).await, "Dispatched Job ID");
@@ -143,15 +143,17 @@ async fn periodic_and_parameterized_jobs_and_actions_match_the_recording() {
 #[ignore = "slow: the recorded job files wait for restarts, reschedules and health"]
 async fn batch_system_and_lifecycle_jobs_match_the_recording() {
     let agent = Agent::dev().await;
-    let Some(session) = Session::open("04-batch-periodic-system", &agent) else { return };
+    let Some(session) = RecordedSession::open("04-batch-periodic-system", &agent) else { return };
     session.replay(&[1]).await;
     session.replay_until_match(3, "", &[]).await;
     let id = until_first_allocation(&agent, "hello", "complete").await;
-    session.replay_with(4, &id, CLIENT_STATUS_KEYS).await;
+    session.replay_with(4, &id, CLIENT_STATUS_LINE_PREFIXES).await;
     session.replay_with(5, &id, &[]).await;
     session.replay(&[6, 7, 8]).await;
     session.replay_until_match(9, "", &["Status", "Future Rescheduling"]).await;
-    session.replay_until_match(13, &until_first_allocation(&agent, "fails", "failed").await, CLIENT_STATUS_KEYS).await;
+    session
+        .replay_until_match(13, &until_first_allocation(&agent, "fails", "failed").await, CLIENT_STATUS_LINE_PREFIXES)
+        .await;
     session.replay(&[56, 57, 58, 59, 60]).await;
     session.replay_until_match(61, "", &[]).await;
     session.replay_with(63, "", &["==>"]).await;
@@ -164,12 +166,16 @@ async fn batch_system_and_lifecycle_jobs_match_the_recording() {
     session.replay_with(70, &id, &["-"]).await;
     session.replay(&[71, 75]).await;
     session
-        .replay_until_match(72, &until_first_allocation(&agent, "delaymode", "pending").await, CLIENT_STATUS_KEYS)
+        .replay_until_match(
+            72,
+            &until_first_allocation(&agent, "delaymode", "pending").await,
+            CLIENT_STATUS_LINE_PREFIXES,
+        )
         .await;
     let id = until_first_allocation(&agent, "term", "running").await;
     session.replay_with(77, &id, &[]).await;
     session.replay(&[79]).await;
-    session.replay_until_match(80, &id, CLIENT_STATUS_KEYS).await;
+    session.replay_until_match(80, &id, CLIENT_STATUS_LINE_PREFIXES).await;
     session.replay_with(81, &id, &[]).await;
 }
 
@@ -202,8 +208,8 @@ fn replace_in_file(agent: &Agent, file: &str, from: &str, to: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: waits for failing checks and for a node to miss its heartbeats"]
 async fn task_behaviour_matches_the_recording() {
-    let agent = Agent::durable().await;
-    let Some(session) = Session::open("10-task-behaviour", &agent) else { return };
+    let agent = Agent::with_persistent_state().await;
+    let Some(session) = RecordedSession::open("10-task-behaviour", &agent) else { return };
     let server = file_server();
     for file in ["artifact.nomad.hcl", "artifact404.nomad.hcl"] {
         replace_in_file(&agent, file, "127.0.0.1:14790", &server);
@@ -211,7 +217,7 @@ async fn task_behaviour_matches_the_recording() {
     session.replay(&[1, 2, 5, 6, 7]).await;
     session.replay_with(8, "", &["Job registration"]).await;
     let id = until_first_allocation(&agent, "artifact", "running").await;
-    session.replay_with(10, &id, CLIENT_STATUS_KEYS).await;
+    session.replay_with(10, &id, CLIENT_STATUS_LINE_PREFIXES).await;
     until_events(&agent, &id, &["Downloading Artifacts"]).await;
     until_events(
         &agent,
@@ -220,10 +226,10 @@ async fn task_behaviour_matches_the_recording() {
     )
     .await;
     let id = until_first_allocation(&agent, "badusr", "failed").await;
-    session.replay_with(15, &id, CLIENT_STATUS_KEYS).await;
+    session.replay_with(15, &id, CLIENT_STATUS_LINE_PREFIXES).await;
     until_events(&agent, &id, &["no-such-user"]).await;
     let id = until_first_allocation(&agent, "logrot", "running").await;
-    session.replay_with(16, &id, CLIENT_STATUS_KEYS).await;
+    session.replay_with(16, &id, CLIENT_STATUS_LINE_PREFIXES).await;
     session.replay_until_match(18, &id, &[]).await;
     let variables =
         &["MINE", "NOMAD_ALLOC_INDEX", "NOMAD_ALLOC_NAME", "NOMAD_CPU_LIMIT", "NOMAD_JOB_ID", "NOMAD_META_"];
@@ -249,7 +255,7 @@ async fn task_behaviour_matches_the_recording() {
     assert!(agent.ctl(&["node", "status"]).await.expect_ok().contains("disconnected"));
     session.replay_with(29, "", &["Status = running", "* * g"]).await;
     client.restart().await;
-    session.replay_until_match(32, &id, CLIENT_STATUS_KEYS).await;
+    session.replay_until_match(32, &id, CLIENT_STATUS_LINE_PREFIXES).await;
     until_events(&agent, &id, &["Reconnected"]).await;
 }
 

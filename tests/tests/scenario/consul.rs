@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nomadd_tests::agent::{DURABLE_CONFIG, free_port};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, free_port};
 use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -45,10 +45,10 @@ impl Reply {
 }
 
 /// An agent with a leader, and the address of its Consul API.
-async fn start(configuration: &str, discovery: &str) -> (Agent, String) {
+async fn start(configuration: &str, discovery_settings: &str) -> (Agent, String) {
     let api = format!("127.0.0.1:{}", free_port());
     let text = format!(
-        "{configuration}discovery {{\n  dns_address = \"off\"\n  consul_api_address = \"{api}\"\n{discovery}}}\n"
+        "{configuration}discovery {{\n  dns_address = \"off\"\n  consul_api_address = \"{api}\"\n{discovery_settings}}}\n"
     );
     let mut agent = Agent::prepare(&[], &text);
     agent.spawn();
@@ -102,7 +102,7 @@ async fn without_acls_writes_are_opt_in_and_reads_block_until_a_change() {
 
 #[tokio::test]
 async fn with_acls_the_api_serves_only_what_a_token_allows() {
-    let (agent, api) = start(&format!("{DURABLE_CONFIG}acl {{\n  enabled = true\n}}\n"), "").await;
+    let (agent, api) = start(&format!("{PERSISTENT_STATE_CONFIG}acl {{\n  enabled = true\n}}\n"), "").await;
     let nomad_api = agent.address();
     let root = wait_until("ACLs are bootstrapped", || async {
         let reply = send(&nomad_api, "POST /v1/acl/bootstrap", "", "").await;

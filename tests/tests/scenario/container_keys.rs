@@ -5,7 +5,9 @@ use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};
 use serde_json::json;
 
-use super::containers::{run_for_output, run_job, skip_without_docker, task_events, to_docker_job, until_status};
+use super::containers::{
+    run_for_output, run_job, skip_without_docker, task_events, to_docker_job, until_allocation_status,
+};
 use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,12 +27,12 @@ async fn tty_and_interactive_give_a_terminal_and_open_stdin() {
     for (name, extra) in [("open", "interactive = true"), ("shell", "tty = true")] {
         let job = to_docker_job(&jobs::service(name, 1, "", "cat; echo over"), &image, extra);
         run_job(&agent, name, &job).await;
-        let id = until_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
+        let id = until_allocation_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
         let exec = ["alloc", "exec", "-i=false", "-t=false", &id, "/bin/sh", "-c", "cat /proc/1/comm; ls /dev/console"];
         let exec = agent.ctl(&exec).await;
         assert_eq!(exec.stdout.contains("/dev/console"), extra == "tty = true", "{exec:?}");
         agent.ctl(&["job", "stop", "-detach", name]).await.expect_ok();
-        let completed = until_status(&agent, name, "complete").await;
+        let completed = until_allocation_status(&agent, name, "complete").await;
         assert!(!agent.ctl(&["alloc", "logs", &id]).await.expect_ok().contains("over"), "{}", task_events(&completed));
     }
     let piped =
@@ -90,17 +92,17 @@ async fn custom_seccomp_profile_is_applied() {
         "security_opt = [\"seccomp:FILE\"]",
     );
     run_job(&agent, "beside", &text.replace("FILE", &file.display().to_string())).await;
-    let id = until_status(&agent, "beside", "running").await["ID"].as_str().unwrap().to_owned();
+    let id = until_allocation_status(&agent, "beside", "running").await["ID"].as_str().unwrap().to_owned();
     let refused = agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/mkdir", "/x"]).await;
     assert!(refused.stderr.contains("No space left on device"), "{refused:?}");
     run_job(&agent, "none", &text.replace("FILE", "/no/such").replace("\"beside\"", "\"none\"")).await;
-    let failed = until_status(&agent, "none", "failed").await;
+    let failed = until_allocation_status(&agent, "none", "failed").await;
     assert!(task_events(&failed).contains("names the profile"), "{}", task_events(&failed));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn image_stop_signal_and_healthcheck_are_honoured() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     if skip_without_docker(&agent).await {
         return;
     }
@@ -119,7 +121,7 @@ async fn image_stop_signal_and_healthcheck_are_honoured() {
     run_job(&agent, "job", &job.replace("config {\n", no_healthcheck)).await;
     let mut ids = Vec::new();
     for name in ["image", "job"] {
-        let id = until_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
+        let id = until_allocation_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
         wait_until("the task has set its traps", || async {
             let logs = agent.ctl(&["alloc", "logs", &id]).await;
             if logs.stdout.contains("up") { Ok(()) } else { Err(logs) }
@@ -150,7 +152,7 @@ async fn image_stop_signal_and_healthcheck_are_honoured() {
     assert!(!task_events(&agent.allocations("job").await[0]).contains("healthy"));
     for (id, name) in ids.iter().zip(["image", "job"]) {
         agent.ctl(&["job", "stop", "-detach", name]).await.expect_ok();
-        until_status(&agent, name, "complete").await;
+        until_allocation_status(&agent, name, "complete").await;
         let logs = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
         assert!(logs.ends_with(&format!("told by the {name}\n")), "{name}: {logs}");
     }

@@ -30,7 +30,7 @@ pub async fn run_job(agent: &Agent, name: &str, text: &str) {
     agent.ctl(&["job", "run", "-detach", &file]).await.expect_ok();
 }
 
-pub async fn until_status(agent: &Agent, name: &str, status: &str) -> Value {
+pub async fn until_allocation_status(agent: &Agent, name: &str, status: &str) -> Value {
     let has_status = |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == status);
     agent.wait_for_allocations(name, status, has_status).await.remove(0)
 }
@@ -73,7 +73,7 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     let job = to_docker_job(&jobs::with_long_kill_timeout(&jobs::service("web", 1, "", script)), &image, "")
         .replace("resources {", "env {\n OWN = \"task\"\n}\nresources {");
     run_job(&agent, "web", &job).await;
-    let running = until_status(&agent, "web", "running").await;
+    let running = until_allocation_status(&agent, "web", "running").await;
     let id = running["ID"].as_str().unwrap();
     assert!(task_events(&running).contains("Downloading image"), "{}", task_events(&running));
     wait_until("the task writes its output", || async {
@@ -95,7 +95,7 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
         .await;
     assert!(exec.stdout.starts_with("here\nimage task\n") && exec.stdout.contains("No such file"), "{}", exec.stdout);
     agent.ctl(&["job", "stop", "-detach", "web"]).await.expect_ok();
-    let completed = until_status(&agent, "web", "complete").await;
+    let completed = until_allocation_status(&agent, "web", "complete").await;
     let logs = agent.ctl(&["alloc", "logs", id]).await.expect_ok();
     assert!(logs.ends_with("told to end\n"), "{logs}{}", task_events(&completed));
 }
@@ -170,7 +170,7 @@ async fn container_start_failures_are_reported() {
         ("caps", job("caps", &image, "cap_add = [\"sys_admin\"]"), "the agent's allow_caps"),
     ] {
         run_job(&agent, name, &text).await;
-        let failed = until_status(&agent, name, "failed").await;
+        let failed = until_allocation_status(&agent, name, "failed").await;
         assert!(task_events(&failed).contains(expected), "{name}: {}", task_events(&failed));
     }
     // Errors that can be detected statically are reported at registration.
@@ -186,7 +186,7 @@ async fn container_start_failures_are_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     if skip_without_docker(&agent).await {
         return;
     }
@@ -194,9 +194,9 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     let image = registry.push("lasting:1", "", &[]);
     let script = "echo begun; while :; do sleep 0.1; done";
     run_job(&agent, "lasting", &to_docker_job(&jobs::service("lasting", 1, "", script), &image, "")).await;
-    let id = until_status(&agent, "lasting", "running").await["ID"].as_str().unwrap().to_owned();
-    let roots = agent.path().join("data/images/roots");
-    assert_eq!(std::fs::read_dir(&roots).unwrap().count(), 1);
+    let id = until_allocation_status(&agent, "lasting", "running").await["ID"].as_str().unwrap().to_owned();
+    let rootfs_dir = agent.path().join("data/images/roots");
+    assert_eq!(std::fs::read_dir(&rootfs_dir).unwrap().count(), 1);
     agent.kill();
     agent.restart().await;
     agent.wait_until_node_ready().await;
@@ -204,14 +204,14 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
         agent.ctl(&["alloc", "exec", "-i=false", "-t=false", &id, "/bin/echo", "still here"]).await.expect_ok();
     assert_eq!(output.trim(), "still here");
     agent.ctl(&["job", "stop", "-detach", "lasting"]).await.expect_ok();
-    until_status(&agent, "lasting", "complete").await;
+    until_allocation_status(&agent, "lasting", "complete").await;
     wait_until("the container's root file system is removed", || async {
-        let remaining = std::fs::read_dir(&roots).unwrap().count();
+        let remaining = std::fs::read_dir(&rootfs_dir).unwrap().count();
         if remaining == 0 { Ok(()) } else { Err(remaining) }
     })
     .await;
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
-    assert!(!mounts.contains(roots.to_str().unwrap()), "{mounts}");
+    assert!(!mounts.contains(rootfs_dir.to_str().unwrap()), "{mounts}");
     // Garbage collection removes all unused images. An allocation uses its image until the servers know that it is
     // terminal.
     let layers = agent.path().join("data/images/layers");

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use nomadd_tests::agent::{DURABLE_CONFIG, binary};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary};
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, cluster, process, wait_until};
 use serde_json::Value;
@@ -15,9 +15,9 @@ use super::isolated;
 const SECRET: &str = "a-secret-of-the-volume";
 
 /// The directory in which the test plugin keeps its volumes, its call log, and the faults that a test injects.
-struct Provider(PathBuf);
+struct PluginStorage(PathBuf);
 
-impl Provider {
+impl PluginStorage {
     /// Runs the plugin on every node, and waits until that many instances are healthy.
     async fn start(agent: &Agent, nodes: u64, flags: &str) -> Self {
         let root = agent.path().join("provider");
@@ -61,7 +61,7 @@ impl Provider {
         Self(agent.path().join("provider"))
     }
 
-    fn inject(&self, call: &str, fault: &str) {
+    fn inject_fault(&self, call: &str, fault: &str) {
         fs::write(self.0.join("faults").join(call), fault).unwrap();
     }
 
@@ -74,7 +74,7 @@ impl Provider {
     fn hang(&self, call: &'static str) -> impl Future<Output = ()> {
         let count = move || self.calls().iter().filter(|logged| *logged == call).count();
         let before = count();
-        self.inject(call, "hang");
+        self.inject_fault(call, "hang");
         wait_until(call, move || async move { if count() > before { Ok(()) } else { Err(self.calls()) } })
     }
 
@@ -93,14 +93,14 @@ impl Provider {
 }
 
 /// An agent that can be killed and can mount, with the plugin and the volume `data`.
-async fn agent_with_volume() -> Option<(Agent, Provider)> {
-    let agent = Agent::durable().await;
+async fn agent_with_volume() -> Option<(Agent, PluginStorage)> {
+    let agent = Agent::with_persistent_state().await;
     if isolated::skip_without_exec(&agent).await {
         return None;
     }
-    let provider = Provider::start(&agent, 1, "").await;
+    let storage = PluginStorage::start(&agent, 1, "").await;
     create_volume(&agent).await;
-    Some((agent, provider))
+    Some((agent, storage))
 }
 
 async fn create_volume(agent: &Agent) {
@@ -166,10 +166,10 @@ async fn purge(agent: &Agent, job: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_survives_a_purge_and_csi_calls_are_ordered() {
-    let Some((mut agent, provider)) = agent_with_volume().await else { return };
+    let Some((mut agent, storage)) = agent_with_volume().await else { return };
     run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
-    provider.until_writers(&agent, "db", 1).await;
-    containers::until_status(&agent, "db", "running").await;
+    storage.until_writers(&agent, "db", 1).await;
+    containers::until_allocation_status(&agent, "db", "running").await;
     let refused = agent.ctl(&["volume", "delete", "data"]).await.expect_code(1);
     assert!(refused.stderr.contains("in use"), "{refused:?}");
 
@@ -177,7 +177,7 @@ async fn data_survives_a_purge_and_csi_calls_are_ordered() {
     agent.restart().await;
     purge(&agent, "db").await;
     until_released(&agent).await;
-    let mut calls = provider.calls();
+    let mut calls = storage.calls();
     calls.retain(|call| call != "ValidateVolumeCapabilities");
     calls.dedup();
     let expected = "CreateVolume ControllerPublishVolume NodeStageVolume NodePublishVolume NodeUnpublishVolume \
@@ -186,7 +186,7 @@ async fn data_survives_a_purge_and_csi_calls_are_ordered() {
 
     agent.ctl(&["system", "gc"]).await.expect_ok();
     run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
-    provider.until_writers(&agent, "db", 2).await;
+    storage.until_writers(&agent, "db", 2).await;
     agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
     assert!(
         !agent.log().contains(SECRET) && !process::file_contains(&agent.path().join("state.snap"), SECRET.as_bytes())
@@ -195,34 +195,34 @@ async fn data_survives_a_purge_and_csi_calls_are_ordered() {
     purge(&agent, "db").await;
     until_released(&agent).await;
     agent.ctl(&["volume", "delete", "data"]).await.expect_ok();
-    assert!(!provider.0.join("volumes/vol-data").exists());
+    assert!(!storage.0.join("volumes/vol-data").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_job_waits_until_the_first_has_released_the_volume() {
-    let Some((agent, provider)) = agent_with_volume().await else { return };
+    let Some((agent, storage)) = agent_with_volume().await else { return };
     run_job(&agent, "first", &writer_job("first", 1, DATA_VOLUME)).await;
-    provider.until_writers(&agent, "first", 1).await;
+    storage.until_writers(&agent, "first", 1).await;
     run_job(&agent, "second", &writer_job("second", 1, DATA_VOLUME)).await;
     wait_until("`job why` names the claim", || async {
         let explanation = agent.ctl(&["job", "why", "second"]).await;
         if explanation.stdout.contains("claim") { Ok(()) } else { Err(explanation) }
     })
     .await;
-    let unpublishing = provider.hang("NodeUnpublishVolume");
+    let unpublishing = storage.hang("NodeUnpublishVolume");
     purge(&agent, "first").await;
     unpublishing.await;
-    assert_eq!(provider.writers().len(), 1);
-    provider.inject("NodeUnpublishVolume", "");
-    provider.until_writers(&agent, "second", 2).await;
+    assert_eq!(storage.writers().len(), 1);
+    storage.inject_fault("NodeUnpublishVolume", "");
+    storage.until_writers(&agent, "second", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_step_resumes_after_an_agent_crash() {
-    let Some((mut agent, provider)) = agent_with_volume().await else { return };
+    let Some((mut agent, storage)) = agent_with_volume().await else { return };
     let kill_during = async |agent: &mut Agent, call: &str| {
         agent.kill();
-        provider.inject(call, "");
+        storage.inject_fault(call, "");
         agent.restart().await;
     };
     let steps = [
@@ -231,13 +231,13 @@ async fn each_step_resumes_after_an_agent_crash() {
         ("NodePublishVolume", "NodeUnpublishVolume"),
     ];
     for (round, (call, undo)) in steps.into_iter().enumerate() {
-        let reached = provider.hang(call);
+        let reached = storage.hang(call);
         run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
         reached.await;
         kill_during(&mut agent, call).await;
-        provider.until_writers(&agent, "db", round + 1).await;
+        storage.until_writers(&agent, "db", round + 1).await;
 
-        let reached = provider.hang(undo);
+        let reached = storage.hang(undo);
         purge(&agent, "db").await;
         reached.await;
         kill_during(&mut agent, undo).await;
@@ -247,28 +247,28 @@ async fn each_step_resumes_after_an_agent_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_step_is_retried_after_a_plugin_crash() {
-    let Some((agent, provider)) = agent_with_volume().await else { return };
+    let Some((agent, storage)) = agent_with_volume().await else { return };
     for step in ["ControllerPublish", "NodeStage", "NodePublish", "NodeUnpublish", "NodeUnstage", "ControllerUnpublish"]
     {
-        provider.inject(&format!("{step}Volume"), "crash-after");
+        storage.inject_fault(&format!("{step}Volume"), "crash-after");
     }
     run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
-    provider.until_writers(&agent, "db", 1).await;
+    storage.until_writers(&agent, "db", 1).await;
     assert_eq!(agent.allocations("db").await.len(), 1, "the allocation waited and did not fail");
     purge(&agent, "db").await;
     until_released(&agent).await;
-    assert_eq!(fs::read_dir(provider.0.join("faults")).unwrap().count(), 0, "every injected crash was triggered");
+    assert_eq!(fs::read_dir(storage.0.join("faults")).unwrap().count(), 0, "every injected crash was triggered");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_mount_reports_its_reason_and_releases_the_volume() {
-    let Some((agent, provider)) = agent_with_volume().await else { return };
-    provider.inject("NodePublishVolume", "fail");
+    let Some((agent, storage)) = agent_with_volume().await else { return };
+    storage.inject_fault("NodePublishVolume", "fail");
     run_job(&agent, "db", &writer_job("db", 1, DATA_VOLUME)).await;
-    let failed = containers::until_status(&agent, "db", "failed").await;
+    let failed = containers::until_allocation_status(&agent, "db", "failed").await;
     assert!(failed["TaskStates"].to_string().contains("NodePublishVolume failed (Internal): injected"), "{failed}");
     until_released(&agent).await;
-    assert!(provider.writers().is_empty());
+    assert!(storage.writers().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,35 +283,35 @@ async fn disconnected_node_keeps_its_claim_until_it_has_unmounted() {
     if isolated::skip_without_exec(&server).await {
         return;
     }
-    let provider = Provider::start(&server, 2, "\"--no-attach\"").await;
+    let storage = PluginStorage::start(&server, 2, "\"--no-attach\"").await;
     create_volume(&server).await;
     run_job(&server, "db", &writer_job("db", 1, DATA_VOLUME)).await;
-    provider.until_writers(&server, "db", 1).await;
-    let first = containers::until_status(&server, "db", "running").await;
-    let holder = &mut clients[usize::from(first["NodeName"] == "b")];
+    storage.until_writers(&server, "db", 1).await;
+    let first = containers::until_allocation_status(&server, "db", "running").await;
+    let claim_holder = &mut clients[usize::from(first["NodeName"] == "b")];
 
     // Its task keeps running.
-    holder.kill();
+    claim_holder.kill();
     let is_waiting = |allocations: &[Value]| {
         allocations
             .iter()
             .any(|allocation| allocation["ID"] != first["ID"] && allocation.to_string().contains("Waiting for volume"))
     };
     server.wait_for_allocations("db", "the replacement waits", is_waiting).await;
-    assert_eq!(provider.writers().len(), 1);
+    assert_eq!(storage.writers().len(), 1);
 
-    holder.restart().await;
-    provider.until_writers(&server, "db", 2).await;
-    let old_processes = process::with_environment(&format!("NOMAD_ALLOC_ID={}", first["ID"].as_str().unwrap()));
+    claim_holder.restart().await;
+    storage.until_writers(&server, "db", 2).await;
+    let old_processes = process::pids_with_environment(&format!("NOMAD_ALLOC_ID={}", first["ID"].as_str().unwrap()));
     assert!(old_processes.is_empty(), "the first writer has exited");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn create_block_provisions_a_persistent_volume_per_index() {
-    let Some((mut agent, provider)) = agent_with_volume().await else { return };
+    let Some((mut agent, storage)) = agent_with_volume().await else { return };
     let csi = DATA_VOLUME.replace("\"data\"", "\"c-${NOMAD_ALLOC_INDEX}\"") + "\ncreate {\nplugin_id = \"test\"\n}";
     let host = "type = \"host\"\nsource = \"h-${NOMAD_ALLOC_INDEX}\"\ncreate {\n}";
-    let directories = [provider.0.join("volumes"), agent.path().join("data/host_volumes")];
+    let directories = [storage.0.join("volumes"), agent.path().join("data/host_volumes")];
     for round in 1..=2 {
         for ((job, volume), directory) in [("csi", csi.as_str()), ("host", host)].into_iter().zip(&directories) {
             run_job(&agent, job, &writer_job(job, 2, volume)).await;
@@ -333,7 +333,7 @@ async fn create_block_provisions_a_persistent_volume_per_index() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mounts_of_a_containerized_plugin_propagate_to_other_tasks() {
     let docker = "plugin \"docker\" {\n  config {\n    allow_privileged = true\n    volumes {\n      enabled = true\n    }\n  }\n}\n";
-    let agent = Agent::start(&[], &format!("{DURABLE_CONFIG}{docker}")).await;
+    let agent = Agent::start(&[], &format!("{PERSISTENT_STATE_CONFIG}{docker}")).await;
     agent.wait_until_node_ready().await;
     if containers::skip_without_docker(&agent).await {
         return;
@@ -347,20 +347,20 @@ async fn mounts_of_a_containerized_plugin_propagate_to_other_tasks() {
          command = \"/bin/nomadd-csi-plugin\"\nargs = [\"--root\", \"/provider\", \"--secret\", \"key={SECRET}\"]",
         agent.path().display()
     );
-    let provider = Provider::start_with_driver(&agent, 1, "docker", &config).await;
+    let storage = PluginStorage::start_with_driver(&agent, 1, "docker", &config).await;
     create_volume(&agent).await;
     let job = writer_job("db", 1, DATA_VOLUME).replace(">> v/", ">> /v/");
     run_job(&agent, "db", &containers::to_docker_job(&job, &image, "network_mode = \"host\"")).await;
-    provider.until_writers(&agent, "db", 1).await;
+    storage.until_writers(&agent, "db", 1).await;
 
     // A new container of the plugin unmounts what the old one has mounted.
     let id = agent.allocations("plugin").await[0]["ID"].as_str().unwrap().to_owned();
     agent.ctl(&["alloc", "restart", &id]).await.expect_ok();
     purge(&agent, "db").await;
     until_released(&agent).await;
-    assert_eq!(provider.writers().len(), 1);
+    assert_eq!(storage.writers().len(), 1);
 
     // A container would outlive this agent.
     agent.ctl_with_retry(&["job", "stop", "-detach", "plugin"]).await;
-    containers::until_status(&agent, "plugin", "complete").await;
+    containers::until_allocation_status(&agent, "plugin", "complete").await;
 }

@@ -122,7 +122,7 @@ async fn a_debug_archive_has_the_diagnostics_and_no_secret() {
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_data_is_listed_and_an_interrupted_capture_is_saved() {
     // Not a dev agent, which has enable_debug on.
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     // The client learns a moment later than the servers that its node is registered.
     wait_until("the agent is healthy", || nomadd_tests::cluster::try_get(&agent, "/v1/agent/health")).await;
     // A directory instead of an archive; host data is omitted without enable_debug.

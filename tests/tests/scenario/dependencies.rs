@@ -23,7 +23,7 @@ async fn until_dead_child(agent: &Agent, parent: &str, previous: &Value) -> Valu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_waits_for_a_healthy_database_across_a_restart_and_outlives_it() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     agent.write_file("web.nomad.hcl", &jobs::service("web", 1, &depends_on("db", "healthy"), "exec sleep 1000"));
     agent.write_file("db.nomad.hcl", &jobs::service("db", 1, "", "exec sleep 1000"));
     agent.write_file("cycle.nomad.hcl", &jobs::service("db", 1, &depends_on("web", "running"), "exec sleep 1000"));

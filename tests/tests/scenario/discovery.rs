@@ -8,13 +8,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};
 
-use super::containers::{run_job, until_status};
+use super::containers::{run_job, until_allocation_status};
 
-const UPSTREAM: &str = "10.99.0.53";
+const UPSTREAM_DNS: &str = "10.99.0.53";
 /// The test harness disables the listeners; these are the agent's defaults.
 const LISTENERS: &str =
     "discovery {\n  dns_address = \"127.0.0.1:8600\"\n  consul_api_address = \"127.0.0.1:8500\"\n}\n";
@@ -63,18 +63,19 @@ fn on_isolated_host_with<F: Future<Output = ()>>(
         }
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("resolv.conf");
-        std::fs::write(&file, format!("nameserver {UPSTREAM}\n")).unwrap();
+        std::fs::write(&file, format!("nameserver {UPSTREAM_DNS}\n")).unwrap();
         // The file may be a link into /run, whose target must then be recreated.
         sh(&format!(
             "real=$(readlink -m /etc/resolv.conf) && mount --make-rprivate / && mount -t tmpfs run /run && \
              {{ test -e $real || install -D /dev/null $real; }} && mount --bind {} $real && \
-             ip link set lo up && ip address add {UPSTREAM}/32 dev lo",
+             ip link set lo up && ip address add {UPSTREAM_DNS}/32 dev lo",
             file.display()
         ))
         .unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
-            let configuration = format!("{DURABLE_CONFIG}{settings}discovery {{ systemd_resolved = false }}\n");
+            let configuration =
+                format!("{PERSISTENT_STATE_CONFIG}{settings}discovery {{ systemd_resolved = false }}\n");
             let agent = Agent::start(&[], &configuration).await;
             agent.wait_until_node_ready().await;
             test(agent).await;
@@ -115,7 +116,7 @@ fn find_program(name: &str) -> Option<PathBuf> {
 
 async fn run_web(agent: &Agent) -> String {
     run_job(agent, "web", WEB_JOB).await;
-    let allocation = until_status(agent, "web", "running").await;
+    let allocation = until_allocation_status(agent, "web", "running").await;
     format!("127.0.0.1:{}", allocation["AllocatedResources"]["Shared"]["Ports"][0]["Value"])
 }
 
@@ -130,7 +131,7 @@ async fn run_resolver_task(agent: &Agent, name: &str, network_block: &str) -> St
         &format!("job {name:?} {{\ngroup \"g\" {{\n{network_block}\ntask \"t\" {{\n{task}\n}}\n}}\n}}"),
     )
     .await;
-    let allocation = until_status(agent, name, "running").await;
+    let allocation = until_allocation_status(agent, name, "running").await;
     format!("cat {}/data/alloc/{}/alloc/data/seen", agent.path().display(), allocation["ID"].as_str().unwrap())
 }
 
@@ -163,11 +164,11 @@ fn query_all_servers(resolv_conf: &str) -> Vec<u8> {
 #[test]
 fn isolated_tasks_resolve_services_and_fall_back_upstream_while_the_agent_is_down() {
     on_isolated_host(|mut agent| async move {
-        let upstream = tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM, 53)).await.unwrap()));
+        let upstream = tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM_DNS, 53)).await.unwrap()));
         let on_host = run_resolver_task(&agent, "host", "").await;
         let on_bridge = run_resolver_task(&agent, "bridge", "network { mode = \"bridge\" }").await;
         let with_own_dns =
-            run_resolver_task(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM:?}] }}\n}}")).await;
+            run_resolver_task(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM_DNS:?}] }}\n}}")).await;
         let until_both_print = async |expected| {
             until_prints(&on_host, expected).await;
             until_prints(&on_bridge, expected).await;
@@ -193,7 +194,7 @@ fn isolated_tasks_resolve_services_and_fall_back_upstream_while_the_agent_is_dow
         TcpListener::bind("0.0.0.0:53").expect("port 53 is free");
         for job in ["host", "bridge", "own", "web"] {
             agent.ctl(&["job", "stop", "-detach", job]).await.expect_ok();
-            until_status(&agent, job, "complete").await;
+            until_allocation_status(&agent, job, "complete").await;
         }
         agent.interrupt();
         let firewall_rules = sh("nft list tables; iptables -S INPUT").unwrap();
@@ -211,10 +212,10 @@ fn a_container_on_the_hosts_network_waits_for_a_service_with_nslookup() {
             format!("image = {image:?}\nnetwork_mode = \"host\"\ncommand = \"sh\"\nargs = [\"-c\", {script:?}]");
         let task = format!("task \"t\" {{\ndriver = \"docker\"\nconfig {{\n{config}\n}}\n}}");
         run_job(&agent, "await", &format!("job \"await\" {{\ntype = \"batch\"\ngroup \"g\" {{\n{task}\n}}\n}}")).await;
-        until_status(&agent, "await", "running").await;
+        until_allocation_status(&agent, "await", "running").await;
         until_prints(&format!("cat {}/data/alloc/*/alloc/logs/t.stdout.0", agent.path().display()), "NXDOMAIN").await;
         run_web(&agent).await;
-        until_status(&agent, "await", "complete").await;
+        until_allocation_status(&agent, "await", "complete").await;
     });
 }
 
@@ -289,7 +290,7 @@ fn prometheus_discovers_a_service() {
 fn external_consul_keeps_its_ports_and_resolves_consul_names_for_tasks() {
     let Some(consul) = find_program("consul") else { return nomadd_testkit::skip("consul is not installed") };
     on_isolated_host_with("consul {\n  address = \"127.0.0.1:8500\"\n}\n", |agent| async move {
-        tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM, 53)).await.unwrap()));
+        tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM_DNS, 53)).await.unwrap()));
         // Consul binds 8500 and 8600 after the agent has started, so the agent holds neither.
         let arguments = ["agent", "-dev", "-bind", "127.0.0.1", "-hcl", "disable_update_check = true"];
         let _consul = spawn_program(&consul, &arguments, agent.path());

@@ -48,12 +48,12 @@ async fn podman_key_syntax_and_volume_mounts_apply_to_the_container() {
         ["33", "34", "32768", "16384", "3", "1"]
     );
 
-    let share = agent.path().join("share");
-    std::fs::create_dir(&share).unwrap();
+    let host_dir = agent.path().join("share");
+    std::fs::create_dir(&host_dir).unwrap();
     agent.write_file("share/file", "shared\n");
     let keys = [
         local_volume("/seeded", "tmpfs", "tmpfs", "size=8m"),
-        local_volume("/share", "none", share.to_str().unwrap(), "bind,ro"),
+        local_volume("/share", "none", host_dir.to_str().unwrap(), "bind,ro"),
         "mount {\n type = \"volume\"\n target = \"/anonymous\"\n}\nnetwork_mode = \"none\"\ncap_add = [\"net_admin\"]"
             .to_owned(),
     ];
@@ -71,7 +71,7 @@ async fn podman_key_syntax_and_volume_mounts_apply_to_the_container() {
         if mounts.contains(&format!("/mounts/{id}")) { Err(mounts) } else { Ok(()) }
     })
     .await;
-    assert!(share.join("file").exists(), "the files of a bind-mounted directory outlive the container");
+    assert!(host_dir.join("file").exists(), "the files of a bind-mounted directory outlive the container");
 }
 
 #[tokio::test(flavor = "multi_thread")]

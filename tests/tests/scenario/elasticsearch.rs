@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nomadd_tests::agent::binary;
 use nomadd_tests::image::Registry;
-use nomadd_tests::wait::until_with_timeout;
+use nomadd_tests::wait::wait_until_with_timeout;
 use nomadd_tests::{Agent, cluster, scenarios, wait_until};
 use serde_json::Value;
 
@@ -172,7 +172,7 @@ impl Fixture {
     /// checks.
     async fn until_five_addresses(&self) -> Vec<String> {
         self.server.write_file("addresses.tpl", ADDRESSES_TEMPLATE);
-        until_with_timeout(STARTUP_TIMEOUT, "five instances pass their checks", || async {
+        wait_until_with_timeout(STARTUP_TIMEOUT, "five instances pass their checks", || async {
             let rendered = self.server.ctl(&["template", "render", "addresses.tpl"]).await.expect_ok();
             let mut addresses: Vec<String> = rendered.lines().map(str::to_owned).collect();
             addresses.sort();
@@ -187,7 +187,7 @@ impl Fixture {
 
     /// The address of an Elasticsearch node, once the cluster of five is green.
     async fn until_green(&self) -> String {
-        until_with_timeout(STARTUP_TIMEOUT, "the cluster is green with five nodes", || async {
+        wait_until_with_timeout(STARTUP_TIMEOUT, "the cluster is green with five nodes", || async {
             let address = self.until_five_addresses().await.remove(0);
             let health = curl(&[&format!("{address}/_cluster/health?wait_for_status=green&wait_for_nodes=5")]).await?;
             if health.contains(r#""status":"green""#) && health.contains(r#""number_of_nodes":5"#) {

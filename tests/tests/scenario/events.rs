@@ -93,7 +93,8 @@ async fn a_slow_subscriber_is_dropped_with_the_reason() {
         .await
         .unwrap();
     // Large events fill the socket buffers quickly, and there are more of them than the server retains.
-    let writers: Vec<_> = (0..16).map(|writer| tokio::spawn(write_pools(agent.port, writer, 1100))).collect();
+    let writers: Vec<_> =
+        (0..16).map(|writer| tokio::spawn(write_node_pool_repeatedly(agent.port, writer, 1100))).collect();
     for writer in writers {
         writer.await.unwrap();
     }
@@ -106,7 +107,7 @@ async fn a_slow_subscriber_is_dropped_with_the_reason() {
 }
 
 /// Writes a node pool repeatedly over one connection.
-async fn write_pools(port: u16, writer: usize, count: usize) {
+async fn write_node_pool_repeatedly(port: u16, writer: usize, count: usize) {
     let pool = json!({"Name": format!("pool-{writer}"), "Meta": {"text": "x".repeat(4000)}}).to_string();
     let request = format!("PUT /v1/node/pools HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{pool}", pool.len());
     let mut socket = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();

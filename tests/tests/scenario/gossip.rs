@@ -12,10 +12,10 @@ use nomadd_tests::lab::{CLIENT_CONFIG, Host, Lab, server_config, with_lab};
 use nomadd_tests::wait_until;
 use serde_json::Value;
 
-const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
-const NEXT_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
+const GOSSIP_KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
+const NEXT_GOSSIP_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 /// With these settings only witnesses can get a node marked down within the time of a test.
-const LONG_GRACE: &str = "  heartbeat_grace = \"1h\"\n";
+const LONG_HEARTBEAT_GRACE: &str = "  heartbeat_grace = \"1h\"\n";
 
 fn start_agent(host: &Host, configuration: &str) {
     host.write_file("agent.hcl", &format!("log_level = \"DEBUG\"\n{configuration}"));
@@ -38,7 +38,7 @@ fn start_client(host: &Host, seed: &Host) {
 }
 
 /// One line for each element of a list, made of these fields.
-fn format_rows(list: &Value, fields: &[&str]) -> Vec<String> {
+fn format_list_items(list: &Value, fields: &[&str]) -> Vec<String> {
     let line =
         |row: &Value| fields.iter().map(|field| row[field].as_str().unwrap_or("?")).collect::<Vec<_>>().join(" ");
     let mut lines: Vec<String> = list.as_array().into_iter().flatten().map(line).collect();
@@ -48,7 +48,7 @@ fn format_rows(list: &Value, fields: &[&str]) -> Vec<String> {
 
 async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     wait_until(&format!("{path} of {} has {expected:?}", host.name()), || async {
-        let found = format_rows(&host.get(path).await?, fields);
+        let found = format_list_items(&host.get(path).await?, fields);
         if expected.iter().all(|line| found.iter().any(|row| row == line)) { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
@@ -100,7 +100,7 @@ async fn replace_all_servers(lab: Lab) {
     let old = ["s1", "s2", "s3"].map(|name| lab.add_host(name));
     let new = ["s4", "s5", "s6"].map(|name| lab.add_host(name));
     let (first, second) = (lab.add_host("c1"), lab.add_host("c2"));
-    let settings = format!("  encrypt = \"{KEY}\"\n");
+    let settings = format!("  encrypt = \"{GOSSIP_KEY}\"\n");
     old.iter().for_each(|server| start_server(server, 3, &old, &settings));
     start_client(&first, &old[0]);
     start_client(&second, &first);
@@ -109,7 +109,7 @@ async fn replace_all_servers(lab: Lab) {
     until_hosts(&second, &all_hosts).await;
     wait_until("both clients have their credentials", || async {
         let saved = |client: &Host| std::fs::read_to_string(client.path("data/client/hosts.json")).unwrap_or_default();
-        let is_complete = |text: String| text.contains("signature") && !text.contains(KEY);
+        let is_complete = |text: String| text.contains("signature") && !text.contains(GOSSIP_KEY);
         if is_complete(saved(&first)) && is_complete(saved(&second)) { Ok(()) } else { Err("not yet") }
     })
     .await;
@@ -164,7 +164,7 @@ async fn detect_dead_hosts_through_witnesses(lab: Lab) {
     firewalled.drop_incoming(&format!("{from_server} meta l4proto udp"));
     behind_nat.drop_incoming("tcp dport { 4646, 4649 }");
     behind_nat.drop_incoming("meta l4proto udp");
-    start_agent(&server, &server_config("s1", 1, LONG_GRACE, ""));
+    start_agent(&server, &server_config("s1", 1, LONG_HEARTBEAT_GRACE, ""));
     start_client(&witness, &server);
     until_nodes(&server, &["witness ready"]).await;
     [&no_http, &firewalled, &behind_nat].into_iter().for_each(|client| start_client(client, &server));
@@ -216,10 +216,10 @@ fn host_pool_follows_gossip_key_rotation() {
 
 async fn key_rotation(lab: Lab) {
     let [server, first, second] = ["s1", "c1", "c2"].map(|name| lab.add_host(name));
-    start_agent(&server, &server_config("s1", 1, &format!("  encrypt = \"{KEY}\"\n"), ""));
+    start_agent(&server, &server_config("s1", 1, &format!("  encrypt = \"{GOSSIP_KEY}\"\n"), ""));
     start_client(&first, &server);
     until_nodes(&server, &["c1 ready"]).await;
-    for (change, key) in [("install", NEXT_KEY), ("use", NEXT_KEY), ("remove", KEY)] {
+    for (change, key) in [("install", NEXT_GOSSIP_KEY), ("use", NEXT_GOSSIP_KEY), ("remove", GOSSIP_KEY)] {
         let changed = server.ctl(&["operator", "gossip", "keyring", change, key]).await;
         assert_eq!(changed.code, 0, "{changed:?}");
     }
@@ -235,13 +235,13 @@ async fn key_rotation(lab: Lab) {
 async fn agents_on_one_host_gossip_by_default_and_members_lists_only_servers() {
     let mut cluster = Cluster::form(1, 2).await;
     let members: Value = cluster.servers[0].api().call(Request::get("/v1/agent/members")).await.unwrap().value;
-    assert_eq!(format_rows(&members["Members"], &["Name"]), ["s1.global"]);
+    assert_eq!(format_list_items(&members["Members"], &["Name"]), ["s1.global"]);
     assert!(members["Members"][0]["Tags"].get("hosts_addr").is_none());
     let client = &cluster.clients[0];
     wait_until("the client lists all hosts and has saved its credentials", || async {
         let saved = std::fs::read(client.path().join("data/client/hosts.json")).map_err(|error| error.to_string())?;
         let saved: Value = serde_json::from_slice(&saved).unwrap();
-        let hosts = format_rows(&try_get(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
+        let hosts = format_list_items(&try_get(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
         if saved["credentials"].is_object() && hosts == ["c1 client", "c2 client", "s1 server"] {
             Ok(())
         } else {

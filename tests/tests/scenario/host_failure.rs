@@ -45,7 +45,7 @@ async fn start_cluster(clients: usize, extra: &str) -> HostCluster {
         host.address
     );
     let mut server = Agent::prepare_at(&host.address, &[], &text);
-    server.namespace = Some(host.namespace);
+    server.network_namespace = Some(host.namespace);
     server.restart().await;
     let mut agents = Vec::new();
     for number in 1..=clients {
@@ -56,7 +56,7 @@ async fn start_cluster(clients: usize, extra: &str) -> HostCluster {
             server.rpc_address()
         );
         let mut client = Agent::prepare_at(&host.address, &[], &text);
-        client.namespace = Some(host.namespace.clone());
+        client.network_namespace = Some(host.namespace.clone());
         client.spawn();
         agents.push((host, client));
     }

@@ -15,7 +15,7 @@ async fn status(agent: &Agent, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     agent.write_file("data.hcl", &format!("type = \"host\"\nname = \"data\"\nplugin_id = \"mkdir\"\n{CAPABILITY}"));
     let created = agent.ctl(&["volume", "create", "data.hcl"]).await.expect_ok();
     assert!(created.contains("Volume \"data\" ready"), "{created}");
@@ -45,7 +45,7 @@ async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_registered_volume_keeps_its_directory() {
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     let directory = agent.path().join("existing");
     std::fs::create_dir(&directory).unwrap();
     let node = &agent.get("/v1/nodes").await[0]["ID"];

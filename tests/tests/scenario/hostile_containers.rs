@@ -5,12 +5,12 @@ use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, process, wait_until};
 use serde_json::Value;
 
-use super::containers::{run_job, skip_without_docker, task_events, to_docker_job, until_status};
+use super::containers::{run_job, skip_without_docker, task_events, to_docker_job, until_allocation_status};
 use super::jobs;
 
 /// Leftovers of an agent's containers on the host; "" when it is clean.
 fn leftovers(agent: &Agent, alloc_id: &str) -> String {
-    let processes = process::with_environment(alloc_id);
+    let processes = process::pids_with_environment(alloc_id);
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     let mounts =
         mounts.lines().filter(|line| line.contains(&agent.path().display().to_string()) && line.contains("roots"));
@@ -50,7 +50,7 @@ async fn fork_bombs_memory_hogs_and_tasks_ignoring_sigterm_are_killed_and_cleane
         job.replace("kill_timeout = \"2s\"", "kill_timeout = \"300ms\"")
     };
     run_job(&agent, "memory", &build_job("memory", memory_hog, "")).await;
-    let failed = until_status(&agent, "memory", "failed").await;
+    let failed = until_allocation_status(&agent, "memory", "failed").await;
     assert!(task_events(&failed).contains("OOM Killed"), "{}", task_events(&failed));
     until_clean(&agent, &failed).await;
     for (name, script, extra) in [
@@ -112,7 +112,7 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
         ("changed", &changed, "Failed to pull"),
     ] {
         run_job(&agent, name, &to_docker_job(&jobs::batch(name, 1, "true"), image, "")).await;
-        let failed = until_status(&agent, name, "failed").await;
+        let failed = until_allocation_status(&agent, name, "failed").await;
         let reported = task_events(&failed);
         println!("{reported}");
         assert!(reported.contains(expected), "{name}: {reported}");
@@ -120,7 +120,7 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
     }
     // The image store still works for other jobs.
     run_job(&agent, "good", &to_docker_job(&jobs::batch("good", 1, "true"), &good, "")).await;
-    until_status(&agent, "good", "complete").await;
+    until_allocation_status(&agent, "good", "complete").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +137,7 @@ async fn second_job_with_the_same_static_port_is_blocked_with_the_reason() {
         let job = jobs::service(name, 1, &network, "while :; do sleep 0.1; done");
         run_job(&agent, name, &to_docker_job(&job, &image, "ports = [\"http\"]")).await;
         if name == "first" {
-            until_status(&agent, name, "running").await;
+            until_allocation_status(&agent, name, "running").await;
         }
     }
     wait_until("the second job's port collision is reported", || async {
@@ -149,5 +149,5 @@ async fn second_job_with_the_same_static_port_is_blocked_with_the_reason() {
     })
     .await;
     agent.ctl(&["job", "stop", "-detach", "first"]).await.expect_ok();
-    until_status(&agent, "second", "running").await;
+    until_allocation_status(&agent, "second", "running").await;
 }

@@ -7,7 +7,7 @@ use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use self::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_event, until_file};
-use super::containers::{run_job, task_events, until_status};
+use super::containers::{run_job, task_events, until_allocation_status};
 
 fn claims(jwt: &str) -> Value {
     let payload = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(jwt.trim().split('.').nth(1).unwrap());
@@ -16,13 +16,13 @@ fn claims(jwt: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn identities_are_renewed_and_authenticate_to_the_task_api_across_a_restart() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     let blocks = "identity {\n env = true\n file = true\n}\nenv {\n COPY = \"${NOMAD_TOKEN}\"\n}\n\
                   identity {\n name = \"db\"\n aud = [\"db.example\"]\n file = true\n ttl = \"2s\"\n \
                   change_mode = \"signal\"\n change_signal = \"SIGHUP\"\n}";
     let script = format!("trap 'echo >> local/signals' HUP; echo $COPY >> local/starts; {IDLE_SCRIPT}");
     run_job(&agent, "app", &job("app", &script, blocks)).await;
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     let token = until_file(&agent, &allocation, "local/starts", |text| text.ends_with('\n')).await.trim().to_owned();
     assert_eq!(read_task_file(&agent, &allocation, "secrets/nomad_token"), token);
     assert_eq!(claims(&token)["sub"], "global:default:app:g:t:default");
@@ -51,7 +51,7 @@ async fn identities_are_renewed_and_authenticate_to_the_task_api_across_a_restar
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_block_waits_for_its_variable_and_stays_out_of_events() {
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     let secret = "secret \"db\" {\n provider = \"nomad\"\n path = \"db\"\n}\n";
     let env = |key: &str| format!("{secret}env {{\n PASSWORD = \"${{secret.db.{key}}}\"\n}}");
     run_job(
@@ -65,11 +65,11 @@ async fn a_secret_block_waits_for_its_variable_and_stays_out_of_events() {
         .await;
     agent.ctl_with_retry(&["var", "put", "db", "password=hunter2 #\"x\"\ny"]).await;
 
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     until_file(&agent, &allocation, "local/seen", |text| text == "hunter2 #\"x\"\ny").await;
-    let typo = task_events(&until_status(&agent, "typo", "failed").await);
+    let typo = task_events(&until_allocation_status(&agent, "typo", "failed").await);
     assert!(typo.contains("${secret.db.pasword} does not exist; there are: secret.db.password"), "{typo}");
-    let leak = task_events(&until_status(&agent, "leak", "failed").await);
+    let leak = task_events(&until_allocation_status(&agent, "leak", "failed").await);
     assert!(leak.contains("[redacted]") && !leak.contains("hunter2") && !agent.log().contains("hunter2"), "{leak}");
 }
 
@@ -93,7 +93,7 @@ async fn enabling_acls_denies_template_reads_without_restarting_tasks() {
     let blocks = template("local/shared", shared, "")
         + &template("local/own", r#"{{ (nomadVar "nomad/jobs/app").v }}"#, "change_mode = \"noop\"");
     run_job(&agent, "app", &job("app", &format!("echo >> local/starts; {IDLE_SCRIPT}"), &blocks)).await;
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     assert_eq!(read_task_file(&agent, &allocation, "local/shared"), "one red color");
 
     agent.kill();
@@ -128,5 +128,5 @@ async fn task_waiting_for_a_secret_reports_it_and_can_be_stopped() {
     run_job(&agent, "app", &job("app", IDLE_SCRIPT, "secret \"db\" {\n provider = \"nomad\"\n path = \"db\"\n}")).await;
     until_event(&agent, "app", "waiting for the variable").await;
     agent.ctl(&["job", "stop", "-detach", "app"]).await.expect_ok();
-    until_status(&agent, "app", "complete").await;
+    until_allocation_status(&agent, "app", "complete").await;
 }

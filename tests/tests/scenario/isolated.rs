@@ -156,7 +156,7 @@ async fn an_oom_kill_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     if skip_without_exec(&agent).await {
         return;
     }
@@ -201,7 +201,7 @@ async fn exec_task_outlives_a_killed_agent_and_supports_all_operations() {
         .await;
     agent.ctl(&["job", "stop", "-purge", "stays"]).await.expect_ok();
     wait_until("all of the task's processes have exited", || async {
-        if process::with_environment(&id).is_empty() { Ok(()) } else { Err(process::with_environment(&id)) }
+        if process::pids_with_environment(&id).is_empty() { Ok(()) } else { Err(process::pids_with_environment(&id)) }
     })
     .await;
 }

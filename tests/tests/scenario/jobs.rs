@@ -20,10 +20,10 @@ pub const NO_RETRIES: &str =
     "restart {\n  attempts = 0\n  mode = \"fail\"\n}\nreschedule {\n  attempts = 0\n  unlimited = false\n}\n";
 
 /// A job of one group `g` with one task `t`.
-pub fn job(name: &str, kind: &str, count: usize, group_blocks: &str, script: &str) -> String {
+pub fn job(name: &str, job_type: &str, count: usize, group_blocks: &str, script: &str) -> String {
     let task = task("t", script);
     format!(
-        "job \"{name}\" {{\n  type = \"{kind}\"\n  group \"g\" {{\n    count = {count}\n    ephemeral_disk {{\n      size = 16\n    }}\n{group_blocks}\n{task}  }}\n}}\n"
+        "job \"{name}\" {{\n  type = \"{job_type}\"\n  group \"g\" {{\n    count = {count}\n    ephemeral_disk {{\n      size = 16\n    }}\n{group_blocks}\n{task}  }}\n}}\n"
     )
 }
 

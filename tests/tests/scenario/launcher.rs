@@ -10,7 +10,9 @@ use nomadd_tests::Agent;
 use nomadd_tests::agent::binary;
 use nomadd_tests::image::Registry;
 
-use super::containers::{run_for_output, run_job, skip_without_docker, task_events, to_docker_job, until_status};
+use super::containers::{
+    run_for_output, run_job, skip_without_docker, task_events, to_docker_job, until_allocation_status,
+};
 use super::jobs;
 
 /// Another process writes the copy, since a file that this one has open for writing cannot be executed.
@@ -39,7 +41,7 @@ async fn installed_binaries_run_tasks_and_report_a_missing_or_failing_launcher()
     let job = |name: &str| to_docker_job(&jobs::batch(name, 1, "cat /etc/motd"), &image, "");
     let fails_with = async |name: &str, cause: &str| {
         run_job(&agent, name, &job(name)).await;
-        let events = task_events(&until_status(&agent, name, "failed").await);
+        let events = task_events(&until_allocation_status(&agent, name, "failed").await);
         assert!(events.contains(cause), "{events}");
     };
     let launcher = directory.path().join("nomadd-launcher");

@@ -7,7 +7,7 @@ use nomadd_tests::load::c1m::{Scale, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_allocations_run_and_survive_killing_every_server() {
-    let scale = Scale { nodes: 100, jobs: 10, count: 100, timeout: Duration::from_secs(600) };
+    let scale = Scale { nodes: 100, jobs: 10, allocations_per_job: 100, timeout: Duration::from_secs(600) };
     let outcome = run(scale, |line| println!("{line}")).await;
     assert_eq!(outcome.allocations, 1000, "{outcome}");
     assert!(outcome.placed_seconds > 0.0 && outcome.placed_seconds <= outcome.seconds, "{outcome}");

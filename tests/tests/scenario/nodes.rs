@@ -1,6 +1,6 @@
 //! Node operations: draining, cancelling a drain, and metadata that constraints see.
 
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use nomadd_tests::ctl::parse_value;
 use nomadd_tests::{Agent, Cluster};
 use serde_json::Value;
@@ -120,7 +120,7 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dynamic_node_meta_affects_constraints_and_survives_a_restart() {
-    let configuration = DURABLE_CONFIG.replace("client {\n", "client {\n  meta {\n    rack = \"r1\"\n  }\n");
+    let configuration = PERSISTENT_STATE_CONFIG.replace("client {\n", "client {\n  meta {\n    rack = \"r1\"\n  }\n");
     let mut agent = Agent::start(&[], &configuration).await;
     agent.wait_until_node_ready().await;
     let gold = "constraint {\n  attribute = \"${meta.tier}\"\n  value = \"gold\"\n}\n";

@@ -19,7 +19,7 @@ async fn until_children(agent: &Agent, parent: &str, count: usize) -> Vec<String
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cron_example_is_forced_once_and_its_child_is_collected() {
+async fn the_cron_example_is_forced_once_and_its_child_is_garbage_collected() {
     let agent = Agent::dev().await;
     let output = agent.ctl(&["job", "run", EXAMPLE]).await.expect_ok();
     assert!(output.contains("next launch time"), "{output}");

@@ -62,13 +62,13 @@ async fn a_follower_places_for_a_leader_that_has_no_workers() {
         server.restart().await;
         cluster.leader().await;
     }
-    let idle = &cluster.servers[0];
+    let server_without_workers = &cluster.servers[0];
     wait_until("a server without workers is the leader", || async {
         if cluster.leader().await < 2 {
             return Ok(());
         }
-        let address = idle.rpc_address();
-        Err(idle.ctl(&["operator", "raft", "transfer-leadership", "-peer-address", &address]).await)
+        let address = server_without_workers.rpc_address();
+        Err(server_without_workers.ctl(&["operator", "raft", "transfer-leadership", "-peer-address", &address]).await)
     })
     .await;
     let client = &cluster.clients[0];

@@ -11,7 +11,7 @@ use nomadd_tests::ctl::parse_value;
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};
 
-const HOST: &str = "192.0.2.10";
+const HOST_IP: &str = "192.0.2.10";
 const IMAGE_PREFIX: &str = "ghcr.io/hashicorp-education/learn-nomad-getting-started";
 
 /// Copies Redis with its libraries into the image, and adds one program for each job.
@@ -38,7 +38,7 @@ fn the_pytechco_tutorial_runs_as_written() {
             return nomadd_testkit::skip(&format!("cannot create a network namespace: {error}"));
         }
         let network = format!(
-            "ip link set lo up && ip link add lan0 type veth peer name lan1 && ip address add {HOST}/24 dev lan0 && \
+            "ip link set lo up && ip link add lan0 type veth peer name lan1 && ip address add {HOST_IP}/24 dev lan0 && \
              ip link set lan0 up && ip link set lan1 up"
         );
         assert!(Command::new("sh").args(["-c", &network]).status().unwrap().success());
@@ -50,7 +50,7 @@ fn the_pytechco_tutorial_runs_as_written() {
 /// Waits until the web job's page, which shows the content of Redis, satisfies a predicate.
 async fn until_page(description: &str, predicate: impl Fn(&str) -> bool) -> String {
     wait_until(description, || async {
-        let url = format!("http://{HOST}:5000/cgi-bin/state");
+        let url = format!("http://{HOST_IP}:5000/cgi-bin/state");
         let output = Command::new("curl").args(["-sS", "--noproxy", "*", "-m", "5", &url]).output().unwrap();
         let page = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() && predicate(&page) { Ok(page) } else { Err(output) }
@@ -94,7 +94,7 @@ async fn run_tutorial(directory: &Path) {
         .await;
     wait_until("Redis is registered", || async {
         let instances = agent.get("/v1/service/redis-svc").await;
-        if instances[0]["Address"] == HOST { Ok(()) } else { Err(instances) }
+        if instances[0]["Address"] == HOST_IP { Ok(()) } else { Err(instances) }
     })
     .await;
     run(job("web")).await;

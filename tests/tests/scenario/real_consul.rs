@@ -7,7 +7,7 @@ use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use super::containers::{run_job, until_status};
+use super::containers::{run_job, until_allocation_status};
 use super::identity::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_file};
 
 /// Starts an empty Consul. Returns `None` if it is not installed.
@@ -76,7 +76,7 @@ async fn services_and_templates_use_an_external_consul_and_survive_its_outage() 
         ),
     )
     .await;
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     until_file(&agent, &allocation, "local/a", |text| text == "red color - site 10.1.1.1:5432 consul db web [east]")
         .await;
     let found = until_passing(port, 1).await;

@@ -9,13 +9,13 @@ use super::jobs;
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/canary/canary.nomad.hcl");
 
 /// Writes the job `web` with an `update` block, and registers it without waiting.
-async fn submit(agent: &Agent, kind: &str, update: &str, script: &str) {
+async fn submit(agent: &Agent, job_type: &str, update: &str, script: &str) {
     let no_retries =
-        if kind == "system" { "restart {\n  attempts = 0\n  mode = \"fail\"\n}\n" } else { jobs::NO_RETRIES };
+        if job_type == "system" { "restart {\n  attempts = 0\n  mode = \"fail\"\n}\n" } else { jobs::NO_RETRIES };
     let group_blocks = format!("update {{\n  min_healthy_time = \"200ms\"\n{update}\n}}\n{no_retries}");
     agent.write_file(
         "web.nomad.hcl",
-        &jobs::job("web", kind, if kind == "system" { 1 } else { 2 }, &group_blocks, script),
+        &jobs::job("web", job_type, if job_type == "system" { 1 } else { 2 }, &group_blocks, script),
     );
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
 }

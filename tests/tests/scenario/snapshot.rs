@@ -9,7 +9,7 @@ use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     agent.write_file("kept.nomad.hcl", &jobs::service("kept", 1, "", "exec sleep 1000"));
     agent.ctl(&["job", "run", "kept.nomad.hcl"]).await.expect_ok();
     let saved = agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
@@ -58,7 +58,7 @@ async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_a_kill() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     for number in 0..20 {
         let name = format!("job-{number}");
         agent.write_file("job.nomad.hcl", &jobs::batch(&name, 0, "exit 0"));

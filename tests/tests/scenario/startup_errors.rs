@@ -33,7 +33,7 @@ fn a_port_in_use_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_in_use_is_refused() {
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
     let text = text.replace(&format!("http = {}", agent.port), &format!("http = {}", free_port()));
     let second = agent.write_file("second.hcl", &text);
@@ -64,18 +64,18 @@ fn invalid_configuration_is_rejected_with_its_location() {
 #[test]
 fn an_unwritable_data_directory_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let blocker = directory.path().join("file");
-    std::fs::write(&blocker, "").unwrap();
+    let regular_file = directory.path().join("file");
+    std::fs::write(&regular_file, "").unwrap();
     let (http, rpc) = (free_port(), free_port());
     let file = directory.path().join("agent.hcl");
     let text = format!(
         "data_dir = \"{}/data\"\nbind_addr = \"127.0.0.1\"\nports {{\n  http = {http}\n  rpc = {rpc}\n}}\nserver {{\n  enabled = true\n}}\n",
-        blocker.display()
+        regular_file.display()
     );
     std::fs::write(&file, text).unwrap();
     assert_start_fails(
         &run_agent(&[&format!("-config={}", file.display())]),
-        &[&blocker.display().to_string(), "data_dir"],
+        &[&regular_file.display().to_string(), "data_dir"],
     );
 }
 

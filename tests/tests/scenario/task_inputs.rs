@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::containers::{run_job, task_events, until_status};
+use super::containers::{run_job, task_events, until_allocation_status};
 use super::identity::support::{IDLE_SCRIPT, job, template, until_event, until_file};
 
 /// Serves `/hello`, and any other path at ten bytes a second. Returns its address and the number of its requests.
@@ -45,12 +45,12 @@ async fn dispatch(agent: &Agent, name: &str, meta_value: &str, status: &str) -> 
     let request = Request::post(format!("/v1/job/{name}/dispatch"))
         .json(&json!({"Payload": "ZGF0YQ==", "Meta": {"who": meta_value}}));
     let response: Value = agent.api().call(request.unwrap()).await.unwrap().value;
-    until_status(agent, response["DispatchedJobID"].as_str().unwrap(), status).await
+    until_allocation_status(agent, response["DispatchedJobID"].as_str().unwrap(), status).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_payload_and_artifacts_are_written_once_also_across_an_agent_restart() {
-    let (mut agent, (address, requests)) = (Agent::durable().await, web_server().await);
+    let (mut agent, (address, requests)) = (Agent::with_persistent_state().await, web_server().await);
     let blocks = format!(
         "dispatch_payload {{\n file = \"in/put\"\n}}\nartifact {{\n source = \"{address}/${{NOMAD_META_who}}\"\n destination = \"${{NOMAD_TASK_DIR}}/files\"\n}}"
     );
@@ -71,12 +71,12 @@ async fn the_payload_and_artifacts_are_written_once_also_across_an_agent_restart
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_download_reports_progress_and_is_cancelled_by_job_stop() {
-    let (agent, (address, _)) = (Agent::durable().await, web_server().await);
+    let (agent, (address, _)) = (Agent::with_persistent_state().await, web_server().await);
     run_job(&agent, "app", &job("app", IDLE_SCRIPT, &format!("artifact {{\n source = \"{address}/endless\"\n}}")))
         .await;
     let allocation = until_event(&agent, "app", &format!("Downloading {address}/endless: ")).await;
     agent.ctl(&["job", "stop", "-detach", "app"]).await.expect_ok();
-    until_status(&agent, "app", "complete").await;
+    until_allocation_status(&agent, "app", "complete").await;
     let directory = agent.path().join("data/alloc").join(allocation["ID"].as_str().unwrap());
     wait_until("the partial download is removed", || async {
         let entries =
@@ -111,11 +111,11 @@ async fn a_newline_in_meta_reaches_no_path_env_file_or_resolver_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarting_all_tasks_deregisters_group_services_until_they_exit() {
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     let script = "trap 'until test -e local/go; do sleep 0.05; done; exit' INT; echo >> local/starts; while :; do sleep 0.05; done";
     let service = "service {\n name = \"web\"\n provider = \"nomad\"\n }\n task ";
     run_job(&agent, "app", &job("app", script, "").replacen("task ", service, 1).replace("\"1s\"", "\"30s\"")).await;
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     let until_instances = async |count: usize| {
         let instances = || async {
             Some(agent.get("/v1/service/web").await)

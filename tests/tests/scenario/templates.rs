@@ -4,7 +4,7 @@
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};
 
-use super::containers::{self, run_job, task_events, until_status};
+use super::containers::{self, run_job, task_events, until_allocation_status};
 
 const IDLE_SCRIPT: &str = "while :; do sleep 0.05; done";
 const VALUE_TEMPLATE: &str = r#"{{ with nomadVar "app" }}{{ .value }}{{ end }}"#;
@@ -36,7 +36,7 @@ async fn until_event(agent: &Agent, name: &str, text: &str) -> serde_json::Value
 }
 
 async fn until_logged(agent: &Agent, name: &str, expected: &str) {
-    let allocation = until_status(agent, name, "running").await;
+    let allocation = until_allocation_status(agent, name, "running").await;
     wait_until(expected, || async {
         let logs = agent.ctl(&["alloc", "logs", allocation["ID"].as_str().unwrap()]).await;
         if logs.stdout == expected { Ok(()) } else { Err(logs) }
@@ -64,7 +64,7 @@ async fn a_task_waits_for_its_variable_and_restarts_with_each_good_value() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn signals_and_scripts_follow_changes_also_after_an_agent_restart() {
-    let mut agent = Agent::durable().await;
+    let mut agent = Agent::with_persistent_state().await;
     put_variable(&agent, "one").await;
     let change_script = "change_mode = \"script\"\nchange_script {\n command = \"/bin/sh\"\n \
                   args = [\"-c\", \"cat local/b >> local/seen\"]\n timeout = \"30s\"\n run_on_first_render = true\n}";
@@ -104,7 +104,7 @@ async fn a_runaway_template_fails_only_its_own_task() {
     }
     until_logged(&agent, "good", "good").await;
     for (name, limit) in [("loops", "seconds of CPU time"), ("grows", "MiB of memory")] {
-        let events = task_events(&until_status(&agent, name, "failed").await);
+        let events = task_events(&until_allocation_status(&agent, name, "failed").await);
         assert!(events.contains("Template failed: local/a") && events.contains(limit), "{events}");
     }
     until_logged(&agent, "good", "good").await;

@@ -7,10 +7,10 @@ use nomadd_tests::agent::binary;
 use tokio::process::Command;
 
 /// Enough capacity for the scripts' jobs on any machine.
-const CLIENT: &str = "client {\n  cpu_total_compute = 4000\n  memory_total_mb = 16384\n}\n";
+const CLIENT_CONFIG: &str = "client {\n  cpu_total_compute = 4000\n  memory_total_mb = 16384\n}\n";
 
 async fn dev_agent() -> Agent {
-    let agent = Agent::start(&["-dev"], CLIENT).await;
+    let agent = Agent::start(&["-dev"], CLIENT_CONFIG).await;
     agent.wait_until_node_ready().await;
     agent
 }
@@ -58,6 +58,6 @@ async fn a_missing_leader_and_the_agents_label_are_shown() {
 #[tokio::test]
 #[ignore = "slow: four sign-ins in a browser"]
 async fn users_sign_in_and_are_offered_what_their_token_allows() {
-    let agent = Agent::start(&["-dev"], &format!("{CLIENT}acl {{\n  enabled = true\n}}\n")).await;
+    let agent = Agent::start(&["-dev"], &format!("{CLIENT_CONFIG}acl {{\n  enabled = true\n}}\n")).await;
     run_script("access", &agent).await;
 }

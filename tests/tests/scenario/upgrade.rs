@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use nomadd_tests::agent::{DURABLE_CONFIG, binary};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary};
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, process, wait_until};
 
-use super::containers::{run_job, skip_without_docker, task_events, to_docker_job, until_status};
+use super::containers::{run_job, skip_without_docker, task_events, to_docker_job, until_allocation_status};
 use super::jobs;
 
 /// Prints lines with an ID that is unique to this run of the task, and a sequence number.
@@ -21,7 +21,7 @@ struct TaskGuard(Vec<String>);
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        for pid in self.0.iter().flat_map(|id| process::with_environment(&format!("NOMAD_ALLOC_ID={id}"))) {
+        for pid in self.0.iter().flat_map(|id| process::pids_with_environment(&format!("NOMAD_ALLOC_ID={id}"))) {
             drop(Command::new("kill").args(["-KILL", &pid.to_string()]).status());
         }
     }
@@ -42,7 +42,7 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
     let Some(previous) = std::env::var_os("NOMADD_PREVIOUS_RELEASE").map(PathBuf::from) else {
         return nomadd_testkit::skip("NOMADD_PREVIOUS_RELEASE is not set; see packaging/build-previous-release");
     };
-    let mut agent = Agent::prepare(&[], DURABLE_CONFIG);
+    let mut agent = Agent::prepare(&[], PERSISTENT_STATE_CONFIG);
     // That release has no `discovery` block.
     agent.write_file("no-discovery.hcl", "");
     agent.program = previous.join("nomadd");
@@ -62,7 +62,7 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
         ("init", to_docker_job(&service("init"), &image, "init = true")),
     ] {
         run_job(&agent, name, &job).await;
-        let id = until_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
+        let id = until_allocation_status(&agent, name, "running").await["ID"].as_str().unwrap().to_owned();
         guard.0.push(id.clone());
         let before = until_log_lines(&agent, &id, 1).await;
         tasks.push((name, id, before));
@@ -92,6 +92,6 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
         })
         .await;
         agent.ctl_with_retry(&["job", "stop", "-detach", name]).await;
-        until_status(&agent, name, "complete").await;
+        until_allocation_status(&agent, name, "complete").await;
     }
 }

@@ -56,7 +56,7 @@ async fn a_lock_has_one_holder_whose_command_stops_when_it_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_with_its_exported_keys_is_readable_on_a_new_server() {
-    let old = Agent::durable().await;
+    let old = Agent::with_persistent_state().await;
     old.ctl_with_retry(&["var", "put", "app/first", "password=before-rotation"]).await;
     old.ctl(&["operator", "root", "keyring", "rotate", "-now"]).await.expect_ok();
     old.ctl_with_retry(&["var", "put", "app/second", "password=after-rotation"]).await;
@@ -67,7 +67,7 @@ async fn a_backup_with_its_exported_keys_is_readable_on_a_new_server() {
     assert_eq!(keys.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert!(!process::file_contains(&snapshot, b"-rotation"));
 
-    let new = Agent::durable().await;
+    let new = Agent::with_persistent_state().await;
     let restore = ["operator", "snapshot", "restore", snapshot.to_str().unwrap()];
     let refused = new.ctl(&restore).await.expect_code(1).stderr;
     assert!(refused.contains("keyring import"), "{refused}");

@@ -8,7 +8,7 @@ use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
 use self::server::Vault;
-use super::containers::{run_job, task_events, until_status};
+use super::containers::{run_job, task_events, until_allocation_status};
 use super::identity::support::{IDLE_SCRIPT, durable_config, job, read_task_file, template, until_event, until_file};
 
 const CHANGE_MODE_NOOP: &str = "change_mode = \"noop\"";
@@ -65,7 +65,7 @@ async fn a_task_keeps_its_token_and_certificate_until_the_token_is_revoked() {
         &job("app", &format!("echo $PASSWORD $VAULT_TOKEN >> local/starts; {IDLE_SCRIPT}"), &blocks.concat()),
     )
     .await;
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     let (token, certificate) = (
         read_task_file(&agent, &allocation, "secrets/vault_token"),
         read_task_file(&agent, &allocation, "secrets/a.pem"),
@@ -106,7 +106,7 @@ async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
     let blocks = template("secrets/a", r#"{{ (secret "secret/app").Data.data.password }}"#, CHANGE_MODE_NOOP);
     let app = |name: &str, role: &str| job(name, IDLE_SCRIPT, &format!("vault {{\n role = {role:?}\n}}\n{blocks}"));
     run_job(&agent, "stranger", &app("stranger", "nope")).await;
-    let refused = task_events(&until_status(&agent, "stranger", "failed").await);
+    let refused = task_events(&until_allocation_status(&agent, "stranger", "failed").await);
     assert!(
         refused.contains("Vault: failed to derive vault token: Vault returned 400") && refused.contains("nope"),
         "{refused}"
@@ -115,7 +115,7 @@ async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
     run_job(&agent, "early", &app("early", "tasks")).await;
     until_event(&agent, "early", "no secret exists at secret/app").await;
     put_password(&vault, "one").await;
-    let early = until_status(&agent, "early", "running").await;
+    let early = until_allocation_status(&agent, "early", "running").await;
 
     vault.put("sys/seal", json!({})).await;
     run_job(&agent, "late", &app("late", "tasks")).await;
@@ -124,7 +124,7 @@ async fn tasks_tolerate_a_sealed_or_lost_vault_but_fail_on_a_rejected_login() {
     let log = std::fs::read_to_string(vault.directory.path().join("log")).unwrap();
     let key = log.lines().find_map(|line| line.strip_prefix("Unseal Key: ")).unwrap();
     vault.put("sys/unseal", json!({"key": key})).await;
-    until_status(&agent, "late", "running").await;
+    until_allocation_status(&agent, "late", "running").await;
     put_password(&vault, "two").await;
     until_file(&agent, &early, "secrets/a", |text| text == "two").await;
 
@@ -145,7 +145,7 @@ async fn a_lease_is_renewed_across_an_agent_restart_and_replaced_when_it_is_revo
     let blocks =
         "vault {}\n".to_owned() + &template("secrets/lease", r#"{{ (secret "secret/db").LeaseID }}"#, CHANGE_MODE_NOOP);
     run_job(&agent, "app", &job("app", IDLE_SCRIPT, &blocks)).await;
-    let allocation = until_status(&agent, "app", "running").await;
+    let allocation = until_allocation_status(&agent, "app", "running").await;
     let lease = read_task_file(&agent, &allocation, "secrets/lease");
     let lookup = || ("sys/leases/lookup", json!({"lease_id": lease}));
     let renewed = until_renewed(&vault, lookup(), "last_renewal", &Value::Null).await;

@@ -132,7 +132,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     })
     .await;
 
-    let fresh = directory.path().join("fresh");
+    let new_volume_dir = directory.path().join("fresh");
     let file = agent.path().join("agent.hcl");
     let before = std::fs::read_to_string(&file).unwrap();
     let text = before.replace("\"data\"", "\"fresh\"").replace("/data\"", "/fresh\"");
@@ -141,7 +141,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     agent.reload();
     wait_until("a volume with a missing directory is not offered", || async {
         let log = agent.log();
-        let reported = log.contains("is not offered to jobs") && log.contains(&fresh.display().to_string());
+        let reported = log.contains("is not offered to jobs") && log.contains(&new_volume_dir.display().to_string());
         if reported { Ok(()) } else { Err(log) }
     })
     .await;
@@ -156,7 +156,7 @@ async fn reload_adds_and_removes_volumes_while_tasks_run() {
     })
     .await;
 
-    std::fs::create_dir(&fresh).unwrap();
+    std::fs::create_dir(&new_volume_dir).unwrap();
     agent.reload();
     let is_running =
         |allocations: &[Value]| allocations.iter().any(|allocation| allocation["ClientStatus"] == "running");

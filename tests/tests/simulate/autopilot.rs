@@ -25,14 +25,15 @@ impl GossipView {
     /// Updates the view with a delay, and occasionally marks a live server as dead.
     fn refresh(&mut self, net: &Net, local: &Server) {
         let (id, address) = (local.raft().id(), &local.config().rpc_address);
-        let pool: BTreeMap<_, _> = net.pool.lock().unwrap().values().cloned().collect();
+        let announced_servers: BTreeMap<_, _> = net.announced_servers.lock().unwrap().values().cloned().collect();
         // A server that came back with a new ID replaces its old entry.
-        self.0.retain(|id, _| pool.contains_key(id));
-        for (peer_id, server) in pool {
-            let is_reachable = peer_id == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
+        self.0.retain(|id, _| announced_servers.contains_key(id));
+        for (peer_id, server) in announced_servers {
+            let is_reachable =
+                peer_id == id || net.is_reachable(address, &server.address) && !net.random.chance_per_thousand(5);
             let previous = self.0.get(&peer_id).map(|(_, gossip_status)| *gossip_status);
             let gossip_status = match previous {
-                Some(previous) if peer_id != id && net.random.chance(500) => previous,
+                Some(previous) if peer_id != id && net.random.chance_per_thousand(500) => previous,
                 _ if is_reachable => GossipStatus::Alive,
                 _ => GossipStatus::Failed,
             };
@@ -61,7 +62,7 @@ impl GossipView {
 pub async fn run_autopilot(server: Server, net: Arc<Net>) {
     let (mut gossip, mut history) = (GossipView::default(), HealthHistory::default());
     loop {
-        tokio::time::sleep(net.random.millis(100, 500)).await;
+        tokio::time::sleep(net.random.duration_between_ms(100, 500)).await;
         gossip.refresh(&net, &server);
         if !server.is_leader() {
             history = HealthHistory::default();
@@ -103,13 +104,14 @@ pub async fn remove_server(workload: &Workload, id: ServerId, timeout: Duration)
 }
 
 /// Keeps removing the old identities of servers that came back with a new ID; only then is the new one admitted.
-pub async fn remove_replaced(workload: Arc<Workload>, net: Arc<Net>) {
+pub async fn remove_replaced_servers(workload: Arc<Workload>, net: Arc<Net>) {
     loop {
-        tokio::time::sleep(net.random.millis(300, 2000)).await;
+        tokio::time::sleep(net.random.duration_between_ms(300, 2000)).await;
         let members = workload.leader().map(|(_, leader)| leader.raft.configuration().members).unwrap_or_default();
-        let pool = net.pool.lock().unwrap().clone();
-        let is_replaced =
-            |member: &nomadd_raft::Member| pool.get(&member.server.name).is_some_and(|(id, _)| *id != member.id);
+        let announced_servers = net.announced_servers.lock().unwrap().clone();
+        let is_replaced = |member: &nomadd_raft::Member| {
+            announced_servers.get(&member.server.name).is_some_and(|(id, _)| *id != member.id)
+        };
         if let Some(replaced) = members.into_iter().find(is_replaced) {
             remove_server(&workload, replaced.id, TIMEOUT).await;
         }

@@ -50,8 +50,8 @@ impl History {
     pub fn violations(&self) -> Vec<String> {
         let violations = self.keys.iter().filter_map(|(key, operations)| match check_linearizable(operations) {
             Verdict::Linearizable => None,
-            Verdict::NotLinearizable(stuck) => Some(format!(
-                "the history of {key} is not linearizable: no position fits {stuck:?} ({} operations)",
+            Verdict::NotLinearizable(unplaceable_operation) => Some(format!(
+                "the history of {key} is not linearizable: no position fits {unplaceable_operation:?} ({} operations)",
                 operations.len()
             )),
             Verdict::Unknown => Some(format!("the history of {key} is too complex to check")),
@@ -85,10 +85,10 @@ pub fn check_linearizable(operations: &[Operation]) -> Verdict {
     let mut operations: Vec<&Operation> = operations.iter().collect();
     operations.sort_by_key(|operation| operation.called_at);
     let completed = operations.iter().filter(|operation| operation.returned_at != u64::MAX).count();
-    let words = operations.len().div_ceil(64);
+    let bitset_words = operations.len().div_ceil(64);
     let mut seen: HashSet<(Vec<u64>, u64)> = HashSet::new();
-    let mut stack = vec![(vec![0_u64; words], 0_u64, 0_usize)];
-    let (mut steps, mut max_depth, mut stuck) = (0, 0, String::new());
+    let mut stack = vec![(vec![0_u64; bitset_words], 0_u64, 0_usize)];
+    let (mut steps, mut max_depth, mut unplaceable_operation) = (0, 0, String::new());
     while let Some((linearized, value, count)) = stack.pop() {
         if count == completed {
             return Verdict::Linearizable;
@@ -103,7 +103,8 @@ pub fn check_linearizable(operations: &[Operation]) -> Verdict {
         if count >= max_depth {
             max_depth = count;
             let blocking = remaining().find(|(_, operation)| operation.returned_at == first_return);
-            stuck = format!("{:?} while the value was {value}", blocking.map(|(_, operation)| operation));
+            unplaceable_operation =
+                format!("{:?} while the value was {value}", blocking.map(|(_, operation)| operation));
         }
         for (index, operation) in remaining() {
             if operation.called_at > first_return {
@@ -117,11 +118,11 @@ pub fn check_linearizable(operations: &[Operation]) -> Verdict {
             }
         }
     }
-    Verdict::NotLinearizable(stuck)
+    Verdict::NotLinearizable(unplaceable_operation)
 }
 
 /// Verifies the checker on histories with known verdicts.
-pub fn self_test() {
+pub fn test_linearizability_checker() {
     let operation = |called_at, returned_at, effect| Operation { client: "c".into(), called_at, returned_at, effect };
     let write = |called_at, returned_at, expected, new_value| {
         operation(called_at, returned_at, Effect::Write { expected, new_value })

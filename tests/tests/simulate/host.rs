@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use nomadd_model::{Duration as Span, Time};
+use nomadd_model::{Duration as SignedDuration, Time};
 use nomadd_raft::{Bootstrap, Config, Durability, Raft, ServerId};
 use nomadd_runtime::{Clock, Runtime, TaskKind};
 use nomadd_server::{RpcService, Server};
@@ -84,7 +84,7 @@ impl Host {
             if single_clock {
                 clock.advance(wall_time.since(clock.now()));
             } else {
-                clock.advance(Span((now - last_tick).as_nanos() as i64));
+                clock.advance(SignedDuration((now - last_tick).as_nanos() as i64));
                 clock.set(wall_time);
             }
             last_tick = now;
@@ -102,7 +102,7 @@ impl Host {
     pub async fn start(&mut self) -> Result<(), String> {
         self.start_count += 1;
         let incarnation = Incarnation::start();
-        let runtime = Runtime::simulated(self.random.seed());
+        let runtime = Runtime::simulated(self.random.next_u64());
         self.drive_clock(runtime.clock.clone(), incarnation.clone());
         let dialer = || {
             Arc::new(HostDialer {
@@ -136,20 +136,20 @@ impl Host {
         config.rpc_address = self.address.as_str().into();
         config.bootstrap_expect = 0;
         config.dialer = Some(dialer());
-        config.schedulers = 1;
-        config.heartbeats.min_ttl = Span::from_secs(2);
-        config.heartbeats.grace = Span::from_secs(2);
-        config.heartbeats.failover_ttl = Span::from_secs(6);
-        config.broker.nack_timeout = Span::from_secs(10);
-        config.broker.initial_delay = Span::from_millis(200);
-        config.broker.subsequent_delay = Span::from_secs(1);
+        config.num_schedulers = 1;
+        config.heartbeats.min_ttl = SignedDuration::from_secs(2);
+        config.heartbeats.grace = SignedDuration::from_secs(2);
+        config.heartbeats.failover_ttl = SignedDuration::from_secs(6);
+        config.broker.nack_timeout = SignedDuration::from_secs(10);
+        config.broker.initial_delay = SignedDuration::from_millis(200);
+        config.broker.subsequent_delay = SignedDuration::from_secs(1);
         config.broker.delivery_limit = 20;
         // The first leader's setting applies to all: with 1 s most absent servers are removed, with 5 s few are.
-        config.autopilot.server_stabilization_time = Span::from_secs(*self.random.pick(&[1, 5]));
+        config.autopilot.server_stabilization_time = SignedDuration::from_secs(*self.random.pick(&[1, 5]));
         let leader_loops = runtime.tasks.child();
         let runtime = Runtime { tasks: leader_loops.clone(), ..runtime };
         let server = Server::start(config, raft.clone(), runtime).map_err(|error| error.to_string())?;
-        if self.net.extra_faults.servers {
+        if self.net.extra_faults.membership_changes {
             leader_loops.spawn(TaskKind::LeaderLoop, autopilot::run_autopilot(server.clone(), Arc::clone(&self.net)));
         }
         let (net, mut leadership) = (Arc::clone(&self.net), raft.leadership());
@@ -160,7 +160,7 @@ impl Host {
             }
         });
         self.net.listen(&self.address, Arc::new(RpcService::new(server.clone())), &incarnation);
-        self.net.pool.lock().unwrap().insert(self.raft_server().name, (raft.id(), self.raft_server()));
+        self.net.announced_servers.lock().unwrap().insert(self.raft_server().name, (raft.id(), self.raft_server()));
         self.running = Some(RunningServer { incarnation, raft, server, leader_loops });
         Ok(())
     }
@@ -217,7 +217,7 @@ impl Host {
     pub fn id(&self) -> Option<ServerId> {
         self.running.as_ref().map(|running| running.raft.id())
     }
-    pub fn raft_entry(&self) -> Option<(ServerId, nomadd_raft::Server)> {
+    pub fn id_and_raft_server(&self) -> Option<(ServerId, nomadd_raft::Server)> {
         self.id().map(|id| (id, self.raft_server()))
     }
     /// Whether it runs with this server's ID and address.

@@ -10,7 +10,7 @@ use nomadd_model::{AllocationId, ClientStatus, DesiredStatus};
 use nomadd_raft::ServerId;
 use nomadd_state::State;
 
-use super::children::{self, Launches};
+use super::child_jobs::{self, Launches};
 use super::host::Host;
 use super::nemesis::ExtraFaults;
 use super::node::{FakeNode, MEMORY_MB};
@@ -30,9 +30,9 @@ pub struct Invariants {
     last_applied: BTreeMap<usize, (u64, u64)>,
     leaders: BTreeMap<u64, ServerId>,
     /// The sequence number of the client's latest report on each allocation.
-    reports: BTreeMap<AllocationId, u64>,
-    reports_index: u64,
-    pub launches: Launches,
+    latest_report_numbers: BTreeMap<AllocationId, u64>,
+    reports_checked_at_index: u64,
+    pub periodic_launches: Launches,
     checked_states: u64,
     pub states_compared: u64,
     pub violations: Vec<String>,
@@ -55,7 +55,8 @@ impl Invariants {
             }
             let is_expected = |text: &str| {
                 host.log_lost
-                    || self.extra_faults.servers && REMOVAL_ERRORS.iter().any(|fragment| text.contains(fragment))
+                    || self.extra_faults.membership_changes
+                        && REMOVAL_ERRORS.iter().any(|fragment| text.contains(fragment))
             };
             if let Some(text) = running.raft.exclusion_reason().filter(|text| !is_expected(text)) {
                 self.violations.push(format!("s{} refuses to participate: {text}", host.number));
@@ -129,16 +130,20 @@ impl Invariants {
                     .push(format!("at index {index} node {} has allocated {memory} MB of {MEMORY_MB}", node.short()));
             }
         }
-        let violations =
-            self.launches.check(state).into_iter().chain(children::check(state)).chain(rollout::check(state));
+        let violations = self
+            .periodic_launches
+            .check(state)
+            .into_iter()
+            .chain(child_jobs::check(state))
+            .chain(rollout::check(state));
         self.violations.extend(violations.map(|violation| format!("at index {index} {violation}")));
-        if index < self.reports_index {
+        if index < self.reports_checked_at_index {
             return;
         }
-        self.reports_index = index;
+        self.reports_checked_at_index = index;
         for alloc in state.allocations() {
             let Ok(report_number) = alloc.client_description.parse::<u64>() else { continue };
-            let previous = self.reports.insert(alloc.id, report_number).unwrap_or(0);
+            let previous = self.latest_report_numbers.insert(alloc.id, report_number).unwrap_or(0);
             if report_number < previous {
                 self.violations.push(format!(
                     "at index {index} allocation {} went back from its node's report {previous} to {report_number}",
@@ -199,7 +204,7 @@ impl Invariants {
                 unmet.push(format!("{id} has {pending} open evaluations"));
             }
         }
-        unmet.extend(children::unmet_conditions(&state, workload));
+        unmet.extend(child_jobs::unmet_conditions(&state, workload));
         unmet.extend(rollout::unmet_conditions(&state));
         for node in nodes {
             let (reported, unsent) = node.report_status();

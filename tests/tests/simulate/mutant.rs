@@ -44,7 +44,7 @@ mutants! {
 
 impl Mutant {
     /// Whether detecting it requires the workload of periodic and dispatched jobs.
-    pub const fn needs_children(self) -> bool {
+    pub const fn needs_child_jobs(self) -> bool {
         matches!(self, Self::NoLaunchCheck | Self::NoTokenCheck)
     }
     pub fn from_name(name: &str) -> Option<Self> {

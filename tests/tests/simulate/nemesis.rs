@@ -30,9 +30,9 @@ enum Recovery {
 #[derive(Clone, Copy, Default)]
 pub struct ExtraFaults {
     /// Servers join, leave, change address, and lose their disks.
-    pub servers: bool,
+    pub membership_changes: bool,
     /// Clocks jump.
-    pub clocks: bool,
+    pub clock_jumps: bool,
 }
 
 /// The fault injector.
@@ -45,7 +45,7 @@ pub struct Nemesis {
     recoveries: Vec<(Instant, Recovery)>,
     /// Crashes the next server that grants a vote.
     crash_next_voter: bool,
-    last_image_at: Instant,
+    last_disk_image_at: Instant,
 }
 
 /// One hour, in milliseconds.
@@ -61,8 +61,8 @@ type StepResult = Result<(), Vec<String>>;
 impl Nemesis {
     pub fn new(random: Random, net: &Arc<Net>, workload: &Arc<Workload>, node_addresses: &[FakeNode]) -> Self {
         let node_addresses = node_addresses.iter().map(|node| node.address.clone()).collect();
-        let (net, workload, last_image_at) = (Arc::clone(net), Arc::clone(workload), Instant::now());
-        let next_fault_at = last_image_at + Duration::from_millis(500);
+        let (net, workload, last_disk_image_at) = (Arc::clone(net), Arc::clone(workload), Instant::now());
+        let next_fault_at = last_disk_image_at + Duration::from_millis(500);
         Self {
             random,
             net,
@@ -71,7 +71,7 @@ impl Nemesis {
             next_fault_at,
             recoveries: Vec::new(),
             crash_next_voter: false,
-            last_image_at,
+            last_disk_image_at,
         }
     }
 
@@ -79,7 +79,7 @@ impl Nemesis {
         self.net.trace.log(line);
     }
     fn schedule_recovery(&mut self, min_ms: u64, max_ms: u64, recovery: Recovery) {
-        self.recoveries.push((Instant::now() + self.random.millis(min_ms, max_ms), recovery));
+        self.recoveries.push((Instant::now() + self.random.duration_between_ms(min_ms, max_ms), recovery));
     }
 
     /// Crashes a server, and schedules its restart.
@@ -120,8 +120,8 @@ impl Nemesis {
     /// Ends the faults that are due, and occasionally starts one.
     pub async fn step(&mut self, hosts: &mut [Host]) -> StepResult {
         let now = Instant::now();
-        if now - self.last_image_at > Duration::from_millis(300) {
-            self.last_image_at = now;
+        if now - self.last_disk_image_at > Duration::from_millis(300) {
+            self.last_disk_image_at = now;
             hosts.iter_mut().for_each(Host::save_disk_image);
         }
         let mut due = Vec::new();
@@ -160,7 +160,7 @@ impl Nemesis {
             }
         }
         if now >= self.next_fault_at {
-            self.next_fault_at = now + self.random.millis(100, 1100);
+            self.next_fault_at = now + self.random.duration_between_ms(100, 1100);
             self.inject(hosts).await;
         }
         Ok(())
@@ -189,8 +189,8 @@ impl Nemesis {
 
     fn isolate(&self, hosts: &[Host], index: usize) {
         for other in hosts.iter().filter(|other| other.number != index) {
-            self.net.cut(&hosts[index].address, &other.address);
-            self.net.cut(&other.address, &hosts[index].address);
+            self.net.cut_link(&hosts[index].address, &other.address);
+            self.net.cut_link(&other.address, &hosts[index].address);
         }
     }
 
@@ -200,16 +200,17 @@ impl Nemesis {
 
     async fn inject(&mut self, hosts: &mut [Host]) {
         let random_host = self.random.below(hosts.len() as u64) as usize;
-        let target = if self.random.chance(500) { Self::leader(hosts).unwrap_or(random_host) } else { random_host };
-        if self.net.extra_faults.clocks && self.random.chance(250) {
+        let target =
+            if self.random.chance_per_thousand(500) { Self::leader(hosts).unwrap_or(random_host) } else { random_host };
+        if self.net.extra_faults.clock_jumps && self.random.chance_per_thousand(250) {
             return self.skew_clock(&hosts[target]);
         }
-        if self.net.extra_faults.servers && self.random.chance(300) {
+        if self.net.extra_faults.membership_changes && self.random.chance_per_thousand(300) {
             return self.change_membership(hosts, target).await;
         }
         // This mutant (a deliberate defect to be detected) needs many votes, since few voters meet a second candidate
         // in the same term.
-        if self.net.mutant == Some(Mutant::VoteNotPersisted) && self.random.chance(700) {
+        if self.net.mutant == Some(Mutant::VoteNotPersisted) && self.random.chance_per_thousand(700) {
             return self.force_election(hosts, Self::leader(hosts).unwrap_or(random_host));
         }
         match self.random.below(15) {
@@ -219,11 +220,11 @@ impl Nemesis {
                 self.schedule_recovery(200, 2500, Recovery::Reconnect);
             }
             2 => {
-                let side: Vec<bool> = hosts.iter().map(|_| self.random.chance(500)).collect();
+                let side: Vec<bool> = hosts.iter().map(|_| self.random.chance_per_thousand(500)).collect();
                 self.log(format!("the network is split: {side:?}"));
                 for a in 0..hosts.len() {
                     for b in (0..hosts.len()).filter(|b| side[a] != side[*b]) {
-                        self.net.cut(&hosts[a].address, &hosts[b].address);
+                        self.net.cut_link(&hosts[a].address, &hosts[b].address);
                     }
                 }
                 self.schedule_recovery(200, 2500, Recovery::Reconnect);
@@ -231,11 +232,11 @@ impl Nemesis {
             3 | 4 => {
                 let other = self.random.below(hosts.len() as u64) as usize;
                 self.log(format!("messages from s{target} to s{other} are dropped"));
-                self.net.cut(&hosts[target].address, &hosts[other].address);
-                if self.random.chance(500) {
+                self.net.cut_link(&hosts[target].address, &hosts[other].address);
+                if self.random.chance_per_thousand(500) {
                     self.log(format!("all messages from s{target} are dropped"));
                     for host in hosts.iter() {
-                        self.net.cut(&hosts[target].address, &host.address);
+                        self.net.cut_link(&hosts[target].address, &host.address);
                     }
                 }
                 self.schedule_recovery(200, 2500, Recovery::Reconnect);
@@ -266,7 +267,7 @@ impl Nemesis {
             11 => {
                 // A slow disk is modelled as a slow server.
                 self.log(format!("s{target} is slow"));
-                self.net.slow(&hosts[target].address);
+                self.net.slow_down(&hosts[target].address);
                 self.schedule_recovery(200, 2000, Recovery::Reconnect);
             }
             12 => {
@@ -280,8 +281,8 @@ impl Nemesis {
                 let node = self.random.pick(&self.node_addresses).clone();
                 self.log(format!("node {node} is cut off"));
                 for host in hosts.iter() {
-                    self.net.cut(&node, &host.address);
-                    self.net.cut(&host.address, &node);
+                    self.net.cut_link(&node, &host.address);
+                    self.net.cut_link(&host.address, &node);
                 }
                 self.schedule_recovery(1000, 6000, Recovery::Reconnect);
             }
@@ -352,7 +353,7 @@ impl Nemesis {
         for index in 0..hosts.len() {
             hosts[index].storage.full.store(false, Ordering::SeqCst);
             hosts[index].storage.sync_fails.store(false, Ordering::SeqCst);
-            if self.net.extra_faults.clocks {
+            if self.net.extra_faults.clock_jumps {
                 hosts[index].skew_ms.store(self.random.below(1000) as i64 - 500, Ordering::SeqCst);
             }
             if hosts[index].log_lost {

@@ -74,7 +74,7 @@ pub struct Net {
     newest_tokens: Mutex<BTreeMap<u64, u64>>,
     replay_cache: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The ID and address that each server last announced, by name.
-    pub pool: Mutex<BTreeMap<String, (ServerId, Server)>>,
+    pub announced_servers: Mutex<BTreeMap<String, (ServerId, Server)>>,
     pub violations: Mutex<Vec<String>>,
     /// Per thousand messages, how many are lost or duplicated.
     pub loss_rate: AtomicU64,
@@ -106,7 +106,7 @@ impl Net {
             deliveries: Mutex::default(),
             newest_tokens: Mutex::default(),
             replay_cache: Mutex::default(),
-            pool: Mutex::default(),
+            announced_servers: Mutex::default(),
             violations: Mutex::default(),
             loss_rate: AtomicU64::new(0),
             duplicate_rate: AtomicU64::new(0),
@@ -128,7 +128,7 @@ impl Net {
     pub fn close(&self, address: &str) {
         self.listeners.lock().unwrap().remove(address);
     }
-    pub fn cut(&self, from: &str, to: &str) {
+    pub fn cut_link(&self, from: &str, to: &str) {
         self.cut_links.lock().unwrap().insert((from.to_owned(), to.to_owned()));
     }
     pub fn reconnect(&self) {
@@ -138,7 +138,7 @@ impl Net {
         self.duplicate_rate.store(0, Ordering::SeqCst);
         self.max_delay_ms.store(3, Ordering::SeqCst);
     }
-    pub fn slow(&self, address: &str) {
+    pub fn slow_down(&self, address: &str) {
         self.slow_hosts.lock().unwrap().insert(address.to_owned());
     }
     fn is_cut(&self, from: &str, to: &str) -> bool {
@@ -274,13 +274,13 @@ impl Link {
     async fn deliver(&self, from: &str, to: &str) -> bool {
         let (net, max_delay_ms) = (&self.net, self.net.max_delay_ms.load(Ordering::SeqCst));
         let mut delay_us = 100 + net.random.below(900);
-        if net.random.chance(100) {
+        if net.random.chance_per_thousand(100) {
             delay_us += net.random.below(max_delay_ms * 1000);
         }
         if net.slow_hosts.lock().unwrap().contains(from) {
             delay_us += 20_000 + net.random.below(180_000);
         }
-        let lost = net.random.chance(net.loss_rate.load(Ordering::SeqCst));
+        let lost = net.random.chance_per_thousand(net.loss_rate.load(Ordering::SeqCst));
         tokio::time::sleep(Duration::from_micros(delay_us)).await;
         !lost && !net.is_cut(from, to)
     }
@@ -292,7 +292,7 @@ impl Link {
     /// Applies the mutant to a request in transit, which yields a changed request or an immediate response.
     fn mutate(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, Vec<u8>> {
         let net = &self.net;
-        let should_mutate = || net.random.chance(200);
+        let should_mutate = || net.random.chance_per_thousand(200);
         match (net.mutant.filter(|mutant| net.is_mutant_active(*mutant)), method) {
             (Some(Mutant::AppendUnwritten), Method::RaftAppend) if tamper::has_entries(&request) && should_mutate() => {
                 Err(encode(&AppendResponse::Success("Done")).unwrap())
@@ -313,7 +313,8 @@ impl Link {
 
     /// Delivers a node's update again through another server, possibly after newer updates.
     fn redeliver_late(&self, request: Vec<u8>) {
-        let (net, from, delay) = (Arc::clone(&self.net), self.from.clone(), self.net.random.millis(0, 3000));
+        let (net, from, delay) =
+            (Arc::clone(&self.net), self.from.clone(), self.net.random.duration_between_ms(0, 3000));
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
             let listeners: Vec<Listener> = net.listeners.lock().unwrap().values().cloned().collect();
@@ -334,8 +335,8 @@ impl Link {
             net.observe_response(method, &request, response);
             if method == Method::NodeUpdateAllocations && net.is_mutant_active(Mutant::ReorderedStatus) {
                 let previous = net.replay_cache.lock().unwrap().insert(from.clone(), request.clone());
-                if let Some(previous) =
-                    previous.filter(|previous| updates_overlap(previous, &request) && net.random.chance(300))
+                if let Some(previous) = previous
+                    .filter(|previous| updates_overlap(previous, &request) && net.random.chance_per_thousand(300))
                 {
                     let unnumbered = NodeAllocationUpdateRequest { sequence: 0, ..decode(&previous).unwrap() };
                     let _response = listener.service.call(&peer, method, &encode(&unnumbered).unwrap()).await;
@@ -397,8 +398,11 @@ impl Connection for Link {
             }
         }
         let incarnation = listener.incarnation.clone();
-        let mut duplicate = is_idempotent(method) && net.random.chance(net.duplicate_rate.load(Ordering::SeqCst));
-        if method == Method::NodeUpdateAllocations && (duplicate || net.random.chance(LATE_REDELIVERY_RATE)) {
+        let mut duplicate =
+            is_idempotent(method) && net.random.chance_per_thousand(net.duplicate_rate.load(Ordering::SeqCst));
+        if method == Method::NodeUpdateAllocations
+            && (duplicate || net.random.chance_per_thousand(LATE_REDELIVERY_RATE))
+        {
             duplicate = false;
             self.redeliver_late(request.clone());
         }

@@ -17,7 +17,7 @@ use nomadd_rpc::{
     NodeRegisterResponse, NodeSecret, RpcError, encode,
 };
 
-use super::exclusion;
+use super::mutual_exclusion;
 use super::net::{Incarnation, Link, Net};
 use super::rollout;
 
@@ -49,7 +49,7 @@ struct Inner {
     report_count: u64,
     queue: VecDeque<AllocationUpdate>,
     /// Whether allocations fail at random.
-    failing: bool,
+    fails_allocations: bool,
     batches_sent: u64,
     /// The number of the newest batch.
     batch_number: u64,
@@ -84,7 +84,8 @@ pub fn node_spec(number: u8) -> Node {
     node.attributes.insert("nomad.service_discovery".into(), "true".into());
     node.drivers.insert("mock_driver".into(), DriverInfo { detected: true, healthy: true, ..DriverInfo::default() });
     let node_info = Some(CSINodeInfo { id: node.name.to_string(), ..CSINodeInfo::default() });
-    node.csi_node_plugins.insert(exclusion::PLUGIN.into(), CSIInfo { healthy: true, node_info, ..CSIInfo::default() });
+    node.csi_node_plugins
+        .insert(mutual_exclusion::CSI_PLUGIN_ID.into(), CSIInfo { healthy: true, node_info, ..CSIInfo::default() });
     node
 }
 
@@ -104,8 +105,8 @@ impl FakeNode {
         node
     }
     /// Sets whether allocations fail at random.
-    pub fn set_failing(&self, failing: bool) {
-        self.inner.lock().unwrap().failing = failing;
+    pub fn set_fails_allocations(&self, failing: bool) {
+        self.inner.lock().unwrap().fails_allocations = failing;
     }
     /// The latest report on each allocation, and the number of unacknowledged reports.
     pub fn report_status(&self) -> (Reports, usize) {
@@ -114,7 +115,8 @@ impl FakeNode {
     }
 
     fn pick_server(&self) -> Arc<Link> {
-        let servers: Vec<Server> = self.net.pool.lock().unwrap().values().map(|(_, server)| server.clone()).collect();
+        let servers: Vec<Server> =
+            self.net.announced_servers.lock().unwrap().values().map(|(_, server)| server.clone()).collect();
         self.net.link(&self.address, &Incarnation::start(), &self.net.random.pick(&servers).address)
     }
     async fn call_server<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
@@ -181,12 +183,12 @@ impl FakeNode {
                 continue;
             };
             while let Some(Ok(message)) = stream.next::<NodeAllocations>().await {
-                self.apply_assignments(message);
+                self.apply_allocation_changes(message);
             }
         }
     }
 
-    fn apply_assignments(&self, message: NodeAllocations) {
+    fn apply_allocation_changes(&self, message: NodeAllocations) {
         for assigned in message.changed {
             let alloc = assigned.allocation;
             let (last_status, joined_deployment) = {
@@ -204,15 +206,15 @@ impl FakeNode {
                     self.queue_report(alloc.id, ClientStatus::Pending);
                     let node = self.clone();
                     tokio::spawn(async move {
-                        tokio::time::sleep(node.net.random.millis(5, 60)).await;
+                        tokio::time::sleep(node.net.random.duration_between_ms(5, 60)).await;
                         node.report_unless_terminal(alloc.id, ClientStatus::Running);
-                        let failing = node.inner.lock().unwrap().failing;
-                        if failing && node.net.random.chance(100) {
-                            tokio::time::sleep(node.net.random.millis(5, 2000)).await;
+                        let failing = node.inner.lock().unwrap().fails_allocations;
+                        if failing && node.net.random.chance_per_thousand(100) {
+                            tokio::time::sleep(node.net.random.duration_between_ms(5, 2000)).await;
                             node.report_unless_terminal(alloc.id, ClientStatus::Failed);
                         } else if alloc.job_id.contains('/') {
                             // Only the children of other jobs are batch work.
-                            tokio::time::sleep(node.net.random.millis(5, 300)).await;
+                            tokio::time::sleep(node.net.random.duration_between_ms(5, 300)).await;
                             node.report_unless_terminal(alloc.id, ClientStatus::Complete);
                         }
                     });

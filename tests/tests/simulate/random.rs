@@ -10,23 +10,23 @@ use nomadd_runtime::RandomSource;
 pub struct Random(RandomSource);
 
 impl Random {
-    pub fn new(seed: u64, purpose: u64) -> Self {
+    pub fn new(seed: u64, stream_id: u64) -> Self {
         Self(RandomSource::from_seed(
-            seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ stream_id.wrapping_mul(0x9e37_79b9_7f4a_7c15),
         ))
     }
-    pub fn seed(&self) -> u64 {
+    pub fn next_u64(&self) -> u64 {
         self.0.next_u64()
     }
     /// A random number below the given bound.
     pub fn below(&self, bound: u64) -> u64 {
-        self.seed() % bound.max(1)
+        self.next_u64() % bound.max(1)
     }
     /// True with the given probability per thousand.
-    pub fn chance(&self, per_thousand: u64) -> bool {
+    pub fn chance_per_thousand(&self, per_thousand: u64) -> bool {
         self.below(1000) < per_thousand
     }
-    pub fn millis(&self, min_ms: u64, max_ms: u64) -> std::time::Duration {
+    pub fn duration_between_ms(&self, min_ms: u64, max_ms: u64) -> std::time::Duration {
         std::time::Duration::from_micros(min_ms * 1000 + self.below((max_ms - min_ms) * 1000))
     }
     pub fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {

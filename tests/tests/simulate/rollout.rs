@@ -27,9 +27,9 @@ pub const JOB: &str = "roll";
 const COUNT: usize = 3;
 const MAX_PARALLEL: usize = 1;
 
-fn job(marker: u64, auto_promote: bool) -> Value {
+fn job(version_marker: u64, auto_promote: bool) -> Value {
     json!({
-        "ID": JOB, "Type": "service", "Meta": { "mark": marker.to_string() },
+        "ID": JOB, "Type": "service", "Meta": { "mark": version_marker.to_string() },
         "TaskGroups": [{
             "Name": "g", "Count": COUNT,
             "Update": { "MaxParallel": MAX_PARALLEL, "Canary": 1, "AutoRevert": true, "AutoPromote": auto_promote },
@@ -41,10 +41,10 @@ fn job(marker: u64, auto_promote: bool) -> Value {
 
 /// Changes the job and its deployments until the faults end.
 pub async fn run_operator(workload: Arc<Workload>, random: Random) {
-    let (caller, mut marker) = (&Caller::anonymous(), 0);
+    let (caller, mut version_marker) = (&Caller::anonymous(), 0);
     while !workload.is_stopped() {
-        tokio::time::sleep(random.millis(100, 500)).await;
-        let Some(state) = workload.state() else { continue };
+        tokio::time::sleep(random.duration_between_ms(100, 500)).await;
+        let Some(state) = workload.leader_state() else { continue };
         let active = state.latest_deployment("default", JOB).filter(|found| found.status.is_active());
         let version = state.job("default", JOB).map_or(0, |job| job.version);
         let (counter, succeeded) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
@@ -53,25 +53,31 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
             }
             (Some((id, _)), 0..=5) => (
                 "promotions",
-                workload.call(async |server| deployments::promote(&server, caller, id, None).await).await.is_some(),
+                workload
+                    .call_leader(async |server| deployments::promote(&server, caller, id, None).await)
+                    .await
+                    .is_some(),
             ),
             (Some((id, _)), 6) => ("pauses", set_paused(&workload, id, PauseAction::Pause).await),
             (Some((id, _)), 7) => (
                 "failed deployments",
-                workload.call(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
+                workload.call_leader(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
             ),
             (_, 8) if version > 0 => {
                 let request =
                     JobRevertRequest { job_id: JOB.into(), job_version: version - 1, ..JobRevertRequest::default() };
-                ("reverts", workload.call(async |server| jobs::revert(&server, caller, request).await).await.is_some())
+                (
+                    "reverts",
+                    workload.call_leader(async |server| jobs::revert(&server, caller, request).await).await.is_some(),
+                )
             }
             _ => {
-                marker += 1;
-                ("versions", workload.register(job(marker, random.chance(300))).await)
+                version_marker += 1;
+                ("versions", workload.register_job(job(version_marker, random.chance_per_thousand(300))).await)
             }
         };
         if succeeded {
-            workload.increment(counter);
+            workload.increment_counter(counter);
             workload.trace.log(format!("the operator of {JOB} made a change ({counter}) at version {version}"));
         }
     }
@@ -79,7 +85,7 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
 
 async fn set_paused(workload: &Workload, id: DeploymentId, action: PauseAction) -> bool {
     workload
-        .call(async |server| deployments::set_paused(&server, &Caller::anonymous(), id, action).await)
+        .call_leader(async |server| deployments::set_paused(&server, &Caller::anonymous(), id, action).await)
         .await
         .is_some()
 }
@@ -87,7 +93,7 @@ async fn set_paused(workload: &Workload, id: DeploymentId, action: PauseAction) 
 /// Registers a final version, which must roll out without intervention.
 pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
-        if workload.mutant.is_some() || workload.register(job(u64::MAX, true)).await {
+        if workload.mutant.is_some() || workload.register_job(job(u64::MAX, true)).await {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::autopilot;
-use super::children;
-use super::exclusion;
+use super::child_jobs;
 use super::host::Host;
 use super::invariants::Invariants;
 use super::mutant::Mutant;
+use super::mutual_exclusion;
 use super::nemesis::{ExtraFaults, Nemesis};
 use super::net::Net;
 use super::node::FakeNode;
@@ -24,11 +24,11 @@ use super::workload::{self, Workload};
 
 /// The result of a run.
 pub struct Outcome {
-    pub hash: u64,
-    pub lines: Vec<String>,
+    pub trace_hash: u64,
+    pub trace_lines: Vec<String>,
     /// The violated invariants; empty on success.
     pub violations: Vec<String>,
-    pub counts: BTreeMap<&'static str, u64>,
+    pub counters: BTreeMap<&'static str, u64>,
 }
 
 /// How long faults are injected, in virtual time.
@@ -69,31 +69,31 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     let trace = Trace::start();
     let random = Random::new(seed, 1);
     let server_count = [3, 3, 4, 5][random.below(4) as usize];
-    let (server_faults, clock_faults) = (random.chance(400), random.chance(400));
+    let (server_faults, clock_faults) = (random.chance_per_thousand(400), random.chance_per_thousand(400));
     // A mutant is found sooner without the faults that it does not need.
     let extra_faults = ExtraFaults {
-        servers: server_faults && mutant.is_none(),
-        clocks: mutant.map_or(clock_faults, |mutant| mutant == Mutant::OneClock),
+        membership_changes: server_faults && mutant.is_none(),
+        clock_jumps: mutant.map_or(clock_faults, |mutant| mutant == Mutant::OneClock),
     };
     let net = Net::new(Random::new(seed, 2), trace.clone(), extra_faults, mutant);
     // One server joins later.
-    let host_count = server_count + usize::from(extra_faults.servers);
+    let host_count = server_count + usize::from(extra_faults.membership_changes);
     let mut hosts: Vec<Host> =
         (0..host_count).map(|number| Host::new(number, &net, Random::new(seed, 10 + number as u64))).collect();
     let mut invariants = Invariants::new(extra_faults);
     let workload = Arc::new(Workload {
-        running: Mutex::default(),
+        running_servers: Mutex::default(),
         history: Mutex::default(),
         acknowledged_namespaces: Mutex::default(),
         markers: Mutex::default(),
-        dispatched: Mutex::default(),
+        child_jobs_by_token: Mutex::default(),
         violations: Mutex::default(),
         stop: false.into(),
         node_count: 4,
         mutant,
         random: Random::new(seed, 3),
         trace: trace.clone(),
-        counts: Mutex::default(),
+        counters: Mutex::default(),
     });
     let mut nodes = Vec::new();
     let violations = async {
@@ -102,24 +102,24 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         nodes.extend((0..workload.node_count as u8).map(|number| FakeNode::start(number, &net)));
         wait_for_nodes(&hosts).await?;
         net.mutant_armed.store(true, Ordering::SeqCst);
-        nodes.iter().for_each(|node| node.set_failing(true));
-        let clients: Vec<_> = (0..3 + random.below(3))
-            .map(|number| tokio::spawn(workload::run_client(Arc::clone(&workload), number)))
+        nodes.iter().for_each(|node| node.set_fails_allocations(true));
+        let users: Vec<_> = (0..3 + random.below(3))
+            .map(|number| tokio::spawn(workload::run_user(Arc::clone(&workload), number)))
             .collect();
         for _ in 0..2 {
-            tokio::spawn(workload::run_rival_worker(Arc::clone(&workload)));
+            tokio::spawn(workload::run_rival_scheduler_worker(Arc::clone(&workload)));
         }
-        tokio::spawn(workload::run_filler(Arc::clone(&workload)));
-        exclusion::start(&workload, &Random::new(seed, 4));
-        let children =
-            mutant.is_none_or(Mutant::needs_children).then(|| children::start(&workload, Random::new(seed, 5)));
+        tokio::spawn(workload::run_filler_job(Arc::clone(&workload)));
+        mutual_exclusion::start(&workload, &Random::new(seed, 4));
+        let child_job_tasks =
+            mutant.is_none_or(Mutant::needs_child_jobs).then(|| child_jobs::start(&workload, Random::new(seed, 5)));
         let operator =
             mutant.is_none().then(|| tokio::spawn(rollout::run_operator(Arc::clone(&workload), Random::new(seed, 6))));
         if matches!(mutant, None | Some(Mutant::AppliedTwice)) {
             tokio::spawn(workload::run_autoscaler(Arc::clone(&workload), Random::new(seed, 7)));
         }
-        if extra_faults.servers {
-            tokio::spawn(autopilot::remove_replaced(Arc::clone(&workload), Arc::clone(&net)));
+        if extra_faults.membership_changes {
+            tokio::spawn(autopilot::remove_replaced_servers(Arc::clone(&workload), Arc::clone(&net)));
         }
         let mut nemesis = Nemesis::new(random.clone(), &net, &workload, &nodes);
         let deadline = Instant::now() + FAULT_DURATION;
@@ -131,20 +131,20 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         }
         trace.log("everything is healed".to_owned());
         workload.stop.store(true, Ordering::SeqCst);
-        nodes.iter().for_each(|node| node.set_failing(false));
+        nodes.iter().for_each(|node| node.set_fails_allocations(false));
         nemesis.heal(&mut hosts).await?;
         publish_servers(&hosts, &workload);
-        for client in clients.into_iter().chain(children.into_iter().flatten()).chain(operator) {
+        for actor in users.into_iter().chain(child_job_tasks.into_iter().flatten()).chain(operator) {
             // A pending operation may still take effect, so it must enter the history that is checked for
             // linearizability. Panics are reported separately.
-            let _result = client.await;
+            let _result = actor.await;
         }
-        if !workload::stop_filler(&workload).await {
+        if !workload::stop_filler_job(&workload).await {
             return Err(vec!["a job cannot be stopped after healing".to_owned()]);
         }
-        children::finish(&workload).await?;
+        child_jobs::finish(&workload).await?;
         rollout::finish(&workload).await?;
-        if extra_faults.clocks {
+        if extra_faults.clock_jumps {
             workload::reregister_jobs(&workload).await;
         }
         publish_servers(&hosts, &workload);
@@ -165,21 +165,21 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
     for line in &violations {
         trace.log(format!("VIOLATION: {line}"));
     }
-    let mut counts = workload.counts.lock().unwrap().clone();
-    counts.insert("states compared", invariants.states_compared);
-    counts.insert("launches", invariants.launches.count());
-    counts.insert(
+    let mut counters = workload.counters.lock().unwrap().clone();
+    counters.insert("states compared", invariants.states_compared);
+    counters.insert("launches", invariants.periodic_launches.count());
+    counters.insert(
         "entries",
         hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.applied_index())).max().unwrap_or(0),
     );
-    counts.insert("server starts", hosts.iter().map(|host| host.start_count).sum());
-    counts.insert("virtual ms", trace.started_at().elapsed().as_millis() as u64);
-    Outcome { hash: trace.hash(), lines: trace.lines(), violations, counts }
+    counters.insert("server starts", hosts.iter().map(|host| host.start_count).sum());
+    counters.insert("virtual ms", trace.started_at().elapsed().as_millis() as u64);
+    Outcome { trace_hash: trace.hash(), trace_lines: trace.lines(), violations, counters }
 }
 
 /// Publishes the running servers to the workload.
 fn publish_servers(hosts: &[Host], workload: &Workload) {
-    let mut running = workload.running.lock().unwrap();
+    let mut running = workload.running_servers.lock().unwrap();
     running.clear();
     running.extend(hosts.iter().filter_map(|host| Some((host.number, host.running.clone()?))));
 }
@@ -197,7 +197,7 @@ async fn bootstrap_cluster(hosts: &mut [Host], trace: &Trace) -> Result<(), Vec<
     for host in hosts.iter_mut() {
         host.start().await.map_err(|error| vec![error])?;
     }
-    let members = hosts.iter().filter_map(Host::raft_entry).collect();
+    let members = hosts.iter().filter_map(Host::id_and_raft_server).collect();
     let Some(first) = &hosts[0].running else { return Err(vec!["the first server is not running".to_owned()]) };
     first.raft.bootstrap(members).await.map_err(|error| vec![error.to_string()])?;
     trace.log(format!("{} servers have formed a cluster", hosts.len()));

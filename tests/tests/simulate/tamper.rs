@@ -107,11 +107,16 @@ pub fn has_entries(append: &[u8]) -> bool {
 }
 
 /// Returns an append request with some of its commands changed.
-pub fn alter_append(request: &[u8], mutant: Mutant, clock: i64, should_mutate: impl Fn() -> bool) -> Vec<u8> {
-    tamper_entries(request, mutant, clock, should_mutate).unwrap_or_else(|| request.to_vec())
+pub fn alter_append(request: &[u8], mutant: Mutant, fake_timestamp: i64, should_mutate: impl Fn() -> bool) -> Vec<u8> {
+    tamper_entries(request, mutant, fake_timestamp, should_mutate).unwrap_or_else(|| request.to_vec())
 }
 
-fn tamper_entries(request: &[u8], mutant: Mutant, clock: i64, should_mutate: impl Fn() -> bool) -> Option<Vec<u8>> {
+fn tamper_entries(
+    request: &[u8],
+    mutant: Mutant,
+    fake_timestamp: i64,
+    should_mutate: impl Fn() -> bool,
+) -> Option<Vec<u8>> {
     const ENTRY_HEADER_LEN: usize = 17;
     const COMMAND_KIND: u8 = 1;
     let mut offset = 4 + u32_at(request, 0)?;
@@ -123,7 +128,7 @@ fn tamper_entries(request: &[u8], mutant: Mutant, clock: i64, should_mutate: imp
             let command = Command::decode(entry.get(ENTRY_HEADER_LEN + 8..)?).ok();
             let replacement = match (mutant, command) {
                 (Mutant::ClockInApply, _) => {
-                    entry[ENTRY_HEADER_LEN..ENTRY_HEADER_LEN + 8].copy_from_slice(&clock.to_le_bytes());
+                    entry[ENTRY_HEADER_LEN..ENTRY_HEADER_LEN + 8].copy_from_slice(&fake_timestamp.to_le_bytes());
                     None
                 }
                 (Mutant::SkippedEntry, Some(_)) => Some(Command::Noop),

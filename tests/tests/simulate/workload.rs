@@ -27,21 +27,21 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The workload's shared state: running servers, the history that is checked for linearizability, and acknowledged
 /// writes.
 pub struct Workload {
-    pub running: Mutex<BTreeMap<usize, RunningServer>>,
+    pub running_servers: Mutex<BTreeMap<usize, RunningServer>>,
     pub history: Mutex<History>,
     /// Namespaces whose write was acknowledged.
     pub acknowledged_namespaces: Mutex<Vec<String>>,
     /// The marker of the write that produced each modify index of each job.
     pub markers: Mutex<BTreeMap<(String, u64), u64>>,
     /// The child job that was acknowledged for each idempotency token.
-    pub dispatched: Mutex<BTreeMap<String, String>>,
+    pub child_jobs_by_token: Mutex<BTreeMap<String, String>>,
     pub violations: Mutex<Vec<String>>,
     pub stop: std::sync::atomic::AtomicBool,
     pub node_count: usize,
     pub mutant: Option<Mutant>,
     pub random: Random,
     pub trace: Trace,
-    pub counts: Mutex<BTreeMap<&'static str, u64>>,
+    pub counters: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 /// The job IDs: `web` has dynamic ports, `fixed` a static port, and `large` needs more memory.
@@ -79,18 +79,18 @@ impl Workload {
     pub fn is_stopped(&self) -> bool {
         self.stop.load(std::sync::atomic::Ordering::SeqCst)
     }
-    pub fn increment(&self, counter: &'static str) {
-        *self.counts.lock().unwrap().entry(counter).or_default() += 1;
+    pub fn increment_counter(&self, counter: &'static str) {
+        *self.counters.lock().unwrap().entry(counter).or_default() += 1;
     }
     fn any_server(&self) -> Option<(usize, RunningServer)> {
-        let running = self.running.lock().unwrap();
+        let running = self.running_servers.lock().unwrap();
         let indexes: Vec<usize> = running.keys().copied().collect();
         (!indexes.is_empty())
             .then(|| *self.random.pick(&indexes))
             .and_then(|server_index| Some((server_index, running.get(&server_index)?.clone())))
     }
     pub fn leader(&self) -> Option<(usize, RunningServer)> {
-        let running = self.running.lock().unwrap();
+        let running = self.running_servers.lock().unwrap();
         let leaders: Vec<usize> = running
             .iter()
             .filter(|(_, candidate)| candidate.server.is_leader())
@@ -101,7 +101,7 @@ impl Workload {
             .and_then(|server_index| Some((server_index, running.get(&server_index)?.clone())))
     }
     /// Calls the leader. Returns `None` if the call fails or its outcome is unknown.
-    pub async fn call<T, F: Future<Output = Result<T, EndpointError>>>(
+    pub async fn call_leader<T, F: Future<Output = Result<T, EndpointError>>>(
         &self,
         call: impl FnOnce(Server) -> F,
     ) -> Option<T> {
@@ -110,15 +110,15 @@ impl Workload {
         response.ok()?.ok().filter(|_| leader.incarnation.is_alive())
     }
     /// Registers a job that is given as JSON, and returns whether that was acknowledged.
-    pub async fn register(&self, job: serde_json::Value) -> bool {
+    pub async fn register_job(&self, job: serde_json::Value) -> bool {
         let request =
             JobRegisterRequest { job: Some(serde_json::from_value(job).unwrap()), ..JobRegisterRequest::default() };
-        self.call(async |server| nomadd_server::jobs::register(&server, &Caller::anonymous(), request).await)
+        self.call_leader(async |server| nomadd_server::jobs::register(&server, &Caller::anonymous(), request).await)
             .await
             .is_some()
     }
     /// The leader's state.
-    pub fn state(&self) -> Option<Arc<State>> {
+    pub fn leader_state(&self) -> Option<Arc<State>> {
         self.leader().map(|(_, leader)| leader.server.state())
     }
     /// Records which write produced an index. Two writes for one index are a violation.
@@ -136,13 +136,7 @@ impl Workload {
     }
 
     /// Reads a job's index and marker from a server; `None` on failure.
-    pub async fn read(
-        &self,
-        client: &str,
-        server_index: usize,
-        source: &RunningServer,
-        job: &str,
-    ) -> Option<(u64, u64)> {
+    pub async fn read(&self, user: &str, server_index: usize, source: &RunningServer, job: &str) -> Option<(u64, u64)> {
         let called_at = self.history.lock().unwrap().next_timestamp();
         let stale = match self.mutant {
             Some(Mutant::StaleRead) => true,
@@ -157,16 +151,16 @@ impl Workload {
         }
         let (index, marker) = job_index_and_marker(&source.server.state(), job);
         self.record_marker(job, index, marker);
-        self.history.lock().unwrap().record(job, client, called_at, Effect::Read { value: marker });
-        self.trace.log(format!("{client} reads {job} at s{server_index}: {marker} at index {index}"));
-        self.increment("reads");
+        self.history.lock().unwrap().record(job, user, called_at, Effect::Read { value: marker });
+        self.trace.log(format!("{user} reads {job} at s{server_index}: {marker} at index {index}"));
+        self.increment_counter("reads");
         Some((index, marker))
     }
 
     /// Registers a job with check-and-set against the version that was read.
     async fn write(
         &self,
-        client: &str,
+        user: &str,
         server_index: usize,
         target: &RunningServer,
         job: &str,
@@ -186,25 +180,25 @@ impl Workload {
         let effect = match response {
             Ok(Ok((_, response))) if target.incarnation.is_alive() => {
                 self.record_marker(job, response.job_modify_index, marker);
-                self.increment("writes");
+                self.increment_counter("writes");
                 Effect::Write { expected: expected.1, new_value: marker }
             }
             Ok(Err(error))
                 if error.message.starts_with("Enforcing job modify index") && target.incarnation.is_alive() =>
             {
-                self.increment("refused");
+                self.increment_counter("refused");
                 Effect::RejectedWrite { expected: expected.1 }
             }
             other => {
                 if let Ok(Err(error)) = other {
-                    self.trace.log(format!("{client} got an error: {error}"));
+                    self.trace.log(format!("{user} got an error: {error}"));
                 }
-                self.increment("unknown");
+                self.increment_counter("unknown");
                 Effect::Indeterminate { expected: expected.1, new_value: marker }
             }
         };
-        self.trace.log(format!("{client} writes {job} at s{server_index}: {effect:?}"));
-        self.history.lock().unwrap().record(job, client, called_at, effect);
+        self.trace.log(format!("{user} writes {job} at s{server_index}: {effect:?}"));
+        self.history.lock().unwrap().record(job, user, called_at, effect);
     }
 
     async fn write_namespace(&self, server_index: usize, target: &RunningServer, name: String) {
@@ -222,25 +216,25 @@ impl Workload {
         {
             self.trace.log(format!("namespace {name} was acknowledged by s{server_index} at index {index}"));
             self.acknowledged_namespaces.lock().unwrap().push(name);
-            self.increment("namespaces");
+            self.increment_counter("namespaces");
         }
     }
 }
 
 /// A simulated user.
-pub async fn run_client(workload: Arc<Workload>, number: u64) {
+pub async fn run_user(workload: Arc<Workload>, number: u64) {
     let name = format!("c{number}");
     let mut written = 0;
     while !workload.is_stopped() {
-        tokio::time::sleep(workload.random.millis(5, 120)).await;
+        tokio::time::sleep(workload.random.duration_between_ms(5, 120)).await;
         let job = *workload.random.pick(&JOBS);
         match workload.random.below(10) {
             0..=3 => {
                 let Some((server_index, source)) = workload.any_server() else { continue };
                 let Some(expected) = workload.read(&name, server_index, &source, job).await else { continue };
                 drop(source);
-                if workload.random.chance(300) {
-                    tokio::time::sleep(workload.random.millis(1, 50)).await;
+                if workload.random.chance_per_thousand(300) {
+                    tokio::time::sleep(workload.random.duration_between_ms(1, 50)).await;
                 }
                 let Some((server_index, target)) = workload.leader() else { continue };
                 written += 1;
@@ -274,10 +268,10 @@ pub async fn run_client(workload: Arc<Workload>, number: u64) {
 
 /// A worker that bypasses the broker: it plans from a stale state and submits to the current leader, as a deposed
 /// leader's worker may.
-pub async fn run_rival_worker(workload: Arc<Workload>) {
+pub async fn run_rival_scheduler_worker(workload: Arc<Workload>) {
     let mut number = 0_u64;
     while !workload.is_stopped() {
-        tokio::time::sleep(workload.random.millis(100, 500)).await;
+        tokio::time::sleep(workload.random.duration_between_ms(100, 500)).await;
         let Some((server_index, source)) = workload.any_server() else { continue };
         let (state, now) = (source.server.state(), source.server.runtime().clock.now());
         drop(source);
@@ -293,14 +287,14 @@ pub async fn run_rival_worker(workload: Arc<Workload>) {
 /// leaves a trace when a server applies it twice.
 pub async fn run_autoscaler(workload: Arc<Workload>, random: Random) {
     while !workload.is_stopped() {
-        tokio::time::sleep(random.millis(100, 500)).await;
+        tokio::time::sleep(random.duration_between_ms(100, 500)).await;
         let target = [("Group".to_owned(), "g".to_owned())].into();
         let request = nomadd_model::ScalingRequest { target, ..Default::default() };
         let scale = async |server: Server| {
             nomadd_server::jobs::scale(&server, &Caller::anonymous(), "default", "web", request).await
         };
-        if workload.call(scale).await.is_some() {
-            workload.increment("scaling events");
+        if workload.call_leader(scale).await.is_some() {
+            workload.increment_counter("scaling events");
         }
     }
 }
@@ -310,10 +304,10 @@ const FILLER_JOB: &str = "squat";
 
 /// Repeatedly places the filler job, which no other worker plans for. Its plans are never stale for the job, but often
 /// for the nodes, whose capacity other workers have used meanwhile.
-pub async fn run_filler(workload: Arc<Workload>) {
+pub async fn run_filler_job(workload: Arc<Workload>) {
     let mut number = 0_u64;
     while !workload.is_stopped() {
-        tokio::time::sleep(workload.random.millis(50, 300)).await;
+        tokio::time::sleep(workload.random.duration_between_ms(50, 300)).await;
         let Some((server_index, leader)) = workload.leader() else { continue };
         let Some(template) = leader.server.state().job("default", "large").cloned() else { continue };
         number += 1;
@@ -337,7 +331,7 @@ pub async fn run_filler(workload: Arc<Workload>) {
 }
 
 /// Stops the filler job, and returns whether that was acknowledged.
-pub async fn stop_filler(workload: &Workload) -> bool {
+pub async fn stop_filler_job(workload: &Workload) -> bool {
     for _ in 0..100 {
         tokio::time::sleep(Duration::from_millis(200)).await;
         let Some((_, target)) = workload.leader() else { continue };
@@ -390,7 +384,7 @@ fn build_plan(
         status: EvaluationStatus::Pending,
         ..Evaluation::default()
     };
-    let outcome = process(state, &evaluation, &Context { now, seed: workload.random.seed() });
+    let outcome = process(state, &evaluation, &Context { now, seed: workload.random.next_u64() });
     let follow_ups = outcome.created.into_iter().filter(|created| created.wait_until.0 != 0).collect();
     Some((outcome.plan?, follow_ups))
 }
@@ -399,7 +393,7 @@ fn build_plan(
 async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(Plan, Vec<Evaluation>)>) {
     let Some((mut plan, evaluations)) = planned else { return };
     let job = plan.job_id.clone();
-    tokio::time::sleep(workload.random.millis(1, 400)).await;
+    tokio::time::sleep(workload.random.duration_between_ms(1, 400)).await;
     let Some((leader_index, leader)) = workload.leader() else { return };
     let node_ids: Vec<NodeId> =
         plan.placements.iter().flat_map(|batch| &batch.placements).map(|placement| placement.node_id).collect();
@@ -413,7 +407,7 @@ async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(
     };
     let proposal = async move { leader.raft.propose(command).await };
     if let Ok(Ok(committed)) = tokio::time::timeout(REQUEST_TIMEOUT, proposal).await {
-        workload.increment("rival plans");
+        workload.increment_counter("rival plans");
         workload.trace.log(format!(
             "a rival's plan for {job} from s{server_index} was committed at s{leader_index}, index {}",
             committed.index
@@ -423,10 +417,10 @@ async fn submit_plan(workload: &Workload, server_index: usize, planned: Option<(
 
 /// A command that applies a plan as if the nodes had unlimited capacity, within this one Raft entry.
 fn without_fit_check(state: &State, nodes: &[NodeId], results: PlanResults) -> Command {
-    let register = |grown: bool| {
+    let register = |is_enlarged: bool| {
         nodes.iter().filter_map(move |id| {
             let mut node = nomadd_model::Node::clone(state.node(*id)?);
-            if grown {
+            if is_enlarged {
                 node.node_resources.memory.memory_mb = node::MEMORY_MB * 1000;
                 node.node_resources.cpu.cpu_shares *= 1000;
             }

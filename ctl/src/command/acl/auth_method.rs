@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Duration, DurationString};
 use serde_json::{Map, Value};
 
-use super::resource::{EditArgs, Resource};
+use super::resource::{AclResource, EditArgs};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::output::Output;
 use crate::table::{KeyValueBlock, Table};
 
-const RESOURCE: Resource = Resource {
+const RESOURCE: AclResource = AclResource {
     route: "auth-method",
     list_route: "auth-methods",
     singular: "ACL auth method",
     plural: "ACL auth methods",
     read_verb: "reading",
-    empty_list: "No ACL auth methods found",
+    empty_list_message: "No ACL auth methods found",
 };
 
 /// The `acl auth-method` subcommands.
@@ -137,7 +137,7 @@ fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
     let known_keys = AclAuthMethodConfig::FIELDS;
     for (key, value) in &fields {
         if !known_keys.iter().any(|name| name.eq_ignore_ascii_case(key)) {
-            let suggestion = nomadd_text::nearest(key, known_keys.iter().copied());
+            let suggestion = nomadd_text::closest_match(key, known_keys.iter().copied());
             let hint = suggestion.map_or_else(
                 || format!("the keys are {}", known_keys.join(", ")),
                 |name| format!("did you mean {name:?}?"),

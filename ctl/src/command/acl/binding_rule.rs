@@ -2,20 +2,20 @@
 
 use nomadd_model::AclBindingRule;
 
-use super::resource::{EditArgs, Resource};
+use super::resource::{AclResource, EditArgs};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
-const RESOURCE: Resource = Resource {
+const RESOURCE: AclResource = AclResource {
     route: "binding-rule",
     list_route: "binding-rules",
     singular: "ACL binding rule",
     plural: "ACL binding rules",
     read_verb: "reading",
-    empty_list: "No ACL binding rules found",
+    empty_list_message: "No ACL binding rules found",
 };
 
 /// The `acl binding-rule` subcommands.

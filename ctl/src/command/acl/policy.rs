@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::{AclPolicy, AclToken, JobAcl};
 use serde::de::IgnoredAny;
 
-use super::resource::Resource;
+use super::resource::AclResource;
 use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -13,13 +13,13 @@ use crate::specfile;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::{or_none, printable_lines};
 
-const RESOURCE: Resource = Resource {
+const RESOURCE: AclResource = AclResource {
     route: "policy",
     list_route: "policies",
     singular: "ACL policy",
     plural: "ACL policies",
     read_verb: "fetching info on",
-    empty_list: "No policies found",
+    empty_list_message: "No policies found",
 };
 
 /// The `acl policy` subcommands.
@@ -87,7 +87,9 @@ impl Command {
                     println!("This is a management token. No individual policies are assigned.");
                     return Ok(0);
                 }
-                Resource { list_route: "policy/self", ..RESOURCE }.list(&output, context, format_workload_table).await
+                AclResource { list_route: "policy/self", ..RESOURCE }
+                    .list(&output, context, format_workload_table)
+                    .await
             }
         }
     }

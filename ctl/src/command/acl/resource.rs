@@ -21,7 +21,7 @@ pub struct EditArgs<F: clap::Args> {
 
 /// A kind of ACL object, with its routes and the wording of Nomad's messages.
 #[derive(Clone, Copy, Debug)]
-pub struct Resource {
+pub struct AclResource {
     /// The route of one object below `/v1/acl/`, such as `role`.
     pub route: &'static str,
     /// The route of the list below `/v1/acl/`, such as `roles`.
@@ -33,10 +33,10 @@ pub struct Resource {
     /// The verb in errors about reading one object.
     pub read_verb: &'static str,
     /// The output for an empty list.
-    pub empty_list: &'static str,
+    pub empty_list_message: &'static str,
 }
 
-impl Resource {
+impl AclResource {
     /// Returns the path of one object. An empty ID is rejected, because it would name the route that creates objects.
     pub fn path(self, id: &str) -> Result<String, Failure> {
         if id.is_empty() {
@@ -100,7 +100,7 @@ impl Resource {
                 .map_err(|error| Failure::request(&action, &ApiError::Decode(error)))?;
             println!(
                 "{}",
-                if objects.is_empty() { self.empty_list.to_owned() } else { format_table(&objects).render() }
+                if objects.is_empty() { self.empty_list_message.to_owned() } else { format_table(&objects).render() }
             );
         }
         Ok(0)

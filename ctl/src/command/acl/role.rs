@@ -2,20 +2,20 @@
 
 use nomadd_model::{AclPolicyLink, AclRole};
 
-use super::resource::{EditArgs, Resource};
+use super::resource::{AclResource, EditArgs};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
-const RESOURCE: Resource = Resource {
+const RESOURCE: AclResource = AclResource {
     route: "role",
     list_route: "roles",
     singular: "ACL role",
     plural: "ACL roles",
     read_verb: "reading",
-    empty_list: "No ACL roles found",
+    empty_list_message: "No ACL roles found",
 };
 
 /// The `acl role` subcommands.
@@ -96,7 +96,7 @@ impl Command {
                 return RESOURCE.delete(&id, &format!("ACL role {id} successfully deleted"), context).await;
             }
             Self::Info { id, by_name, output } => {
-                let resource = if by_name { Resource { route: "role/name", ..RESOURCE } } else { RESOURCE };
+                let resource = if by_name { AclResource { route: "role/name", ..RESOURCE } } else { RESOURCE };
                 (resource.read(&id, context).await?, output)
             }
             Self::List(output) => return RESOURCE.list(&output, context, format_table).await,

@@ -3,7 +3,7 @@
 use nomadd_api::Request;
 use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, DurationString, ObjectId, Redacted};
 
-use super::resource::{EditArgs, Resource};
+use super::resource::{AclResource, EditArgs};
 use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -11,13 +11,13 @@ use crate::output::Output;
 use crate::table::{KeyValueBlock, Table};
 use crate::{input, text};
 
-const RESOURCE: Resource = Resource {
+const RESOURCE: AclResource = AclResource {
     route: "token",
     list_route: "tokens",
     singular: "token",
     plural: "ACL tokens",
     read_verb: "fetching",
-    empty_list: "No tokens found",
+    empty_list_message: "No tokens found",
 };
 
 /// The `acl token` subcommands.

@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
     group: String,
     #[command(flatten)]
-    session: Session,
+    session: SessionFlags,
     /// Allocation ID or prefix (with -job, a job ID), followed by the command
     #[arg(value_name = "ALLOCATION COMMAND", trailing_var_arg = true)]
     positionals: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Args {
 
 /// Flags that control how a remote command is attached to the local terminal.
 #[derive(Debug, clap::Args)]
-pub struct Session {
+pub struct SessionFlags {
     /// Forward standard input
     #[arg(short = 'i', num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     interactive: bool,
@@ -83,14 +83,14 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
 }
 
-impl Session {
+impl SessionFlags {
     /// Opens the session of an exec or action request, and serves it until the command ends.
     pub async fn run(&self, client: &Client, request: Request, context: &Context, command: &str) -> CommandResult {
         let escape =
             Escape::parse(&self.escape).ok_or_else(|| Failure::usage("-e takes one character, or none", command))?;
         let stdin_is_terminal = std::io::stdin().is_terminal();
         // Redirected output must be byte-exact. A pseudo-terminal would translate newlines and mix in standard error.
-        let tty = self.terminal.unwrap_or(stdin_is_terminal && context.is_terminal);
+        let tty = self.terminal.unwrap_or(stdin_is_terminal && context.stdout_is_terminal);
         let session = client.exec(request.query("tty", tty)).await.map_err(|error| exec_failure(&error))?;
         let (sender, receiver) = session.split();
         let raw_mode = if tty && stdin_is_terminal && self.interactive { RawMode::enter() } else { None };

@@ -86,7 +86,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 /// Reads a file's metadata. With `follow` it waits for the file while the allocation is pending.
 async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> Result<AllocFileInfo, Failure> {
     let request = Request::get(format!("/v1/client/fs/stat/{}", selected.id)).query("path", path);
-    let (mut may_appear, mut is_announced) = (follow, false);
+    let (mut may_appear, mut printed_wait_notice) = (follow, false);
     loop {
         let error = match selected.client.call(request.clone()).await {
             Ok(response) => return Ok(response.value),
@@ -96,8 +96,8 @@ async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> R
         if !may_appear || !matches!(error.status(), Some(400 | 404 | 500)) {
             return Err(selected.annotate_failure("", Failure::new(format_error_chain(&error))).await);
         }
-        may_appear = selected.state().await?.client_status == ClientStatus::Pending;
-        if may_appear && !std::mem::replace(&mut is_announced, true) {
+        may_appear = selected.fetch_state().await?.client_status == ClientStatus::Pending;
+        if may_appear && !std::mem::replace(&mut printed_wait_notice, true) {
             eprintln!("Waiting for {path:?}: the allocation is pending");
         }
         tokio::time::sleep(stream::START_POLL_INTERVAL).await;

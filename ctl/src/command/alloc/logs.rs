@@ -77,10 +77,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         requested => requested,
     };
     let show_both = show_stdout && show_stderr;
-    let announce = Once::new();
-    let print_stream = |kind: &'static str, destination: Destination| {
+    let wait_notice = Once::new();
+    let print_stream = |log_type: &'static str, destination: Destination| {
         let options = StreamOptions { range, follow: args.follow, destination };
-        print_log(&selected, &task, kind, options, &announce)
+        print_log(&selected, &task, log_type, options, &wait_notice)
     };
     let stderr_destination = if show_both { Destination::Stderr } else { Destination::Stdout };
     let streams = async {
@@ -109,31 +109,32 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 async fn print_log(
     selected: &SelectedAllocation,
     task: &str,
-    kind: &'static str,
+    log_type: &'static str,
     options: StreamOptions,
-    announce: &Once,
+    wait_notice: &Once,
 ) -> Result<(), Failure> {
-    let request = Request::get(format!("/v1/client/fs/logs/{}", selected.id)).query("task", task).query("type", kind);
+    let request =
+        Request::get(format!("/v1/client/fs/logs/{}", selected.id)).query("task", task).query("type", log_type);
     let mut may_start = options.follow;
     loop {
         match stream::print_stream(&selected.client, request.clone(), options).await {
             // The task may start between the two requests, so retry once more after it is no longer pending.
             Err(error) if error.is_not_found() && may_start => {
                 selected.require_task(task).await?;
-                let allocation = selected.state().await?;
+                let allocation = selected.fetch_state().await?;
                 may_start = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
                     && allocation.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Pending);
                 if let Some(reason) = select::not_running_reason(&allocation, task).filter(|_| may_start) {
-                    announce.call_once(|| eprintln!("Waiting for the task to start. {reason}"));
+                    wait_notice.call_once(|| eprintln!("Waiting for the task to start. {reason}"));
                 }
                 tokio::time::sleep(START_POLL_INTERVAL).await;
             }
-            Err(error) => return Err(selected.annotate_failure(task, read_failure(kind, &error)).await),
+            Err(error) => return Err(selected.annotate_failure(task, read_failure(log_type, &error)).await),
             Ok(write_result) => return write_result,
         }
     }
 }
 
-fn read_failure(kind: &str, error: &ApiError) -> Failure {
-    Failure::new(format!("Failed to read {kind} file: error reading file: {}", failure::format_error_chain(error)))
+fn read_failure(log_type: &str, error: &ApiError) -> Failure {
+    Failure::new(format!("Failed to read {log_type} file: error reading file: {}", failure::format_error_chain(error)))
 }

@@ -63,7 +63,7 @@ pub async fn select(
 pub async fn select_in_job(context: &Context, selector: Selector<'_>) -> Result<SelectedAllocation, Failure> {
     let Selector { prefix, group, task, wait, by_job: _ } = selector;
     let (resolved, context) = job::requests::resolve_job(prefix, context).await?;
-    let mut is_announced = false;
+    let mut printed_wait_notice = false;
     loop {
         let allocations = job::requests::fetch_allocations(&resolved, &context, false).await?;
         if task.is_empty()
@@ -90,7 +90,7 @@ pub async fn select_in_job(context: &Context, selector: Selector<'_>) -> Result<
         if !wait || job.stop || job.status == JobStatus::Dead {
             return Err(Failure::new(format!("{message}: '{}' shows why", command_hint("job why"))));
         }
-        if !std::mem::replace(&mut is_announced, true) {
+        if !std::mem::replace(&mut printed_wait_notice, true) {
             eprintln!("{message} yet; waiting for one ('{}' shows why)", command_hint("job why"));
         }
         tokio::time::sleep(PLACEMENT_POLL_INTERVAL).await;
@@ -118,7 +118,7 @@ fn best_match(allocations: &[AllocationListStub], job: Option<&Job>, group: &str
 
 impl SelectedAllocation {
     /// Fetches the allocation, including its job.
-    pub async fn read(&self) -> Result<Value, Failure> {
+    pub async fn fetch_json(&self) -> Result<Value, Failure> {
         let request = Request::get(format!("/v1/allocation/{}", self.id));
         let result = self.client.call::<Value>(request).await;
         Ok(result.map_err(|error| Failure::request("querying allocation", &error))?.value)
@@ -126,7 +126,7 @@ impl SelectedAllocation {
 
     /// Returns the task names in job order.
     pub async fn task_names(&self) -> Result<Vec<String>, Failure> {
-        Ok(task_names_from_json(&self.read().await?))
+        Ok(task_names_from_json(&self.fetch_json().await?))
     }
 
     /// Fails if the allocation has no such task.
@@ -135,7 +135,7 @@ impl SelectedAllocation {
     }
 
     /// Reads the states of the allocation and its tasks.
-    pub async fn state(&self) -> Result<AllocationListStub, Failure> {
+    pub async fn fetch_state(&self) -> Result<AllocationListStub, Failure> {
         let response = self.client.call(Request::get(format!("/v1/allocation/{}", self.id))).await;
         Ok(response.map_err(|error| Failure::request("querying allocation", &error))?.value)
     }
@@ -146,7 +146,7 @@ impl SelectedAllocation {
         if failure.message.is_empty() {
             return failure;
         }
-        let Some(reason) = self.state().await.ok().and_then(|state| not_running_reason(&state, task)) else {
+        let Some(reason) = self.fetch_state().await.ok().and_then(|state| not_running_reason(&state, task)) else {
             return failure;
         };
         let status = suggested_command("alloc status", &self.client.namespace, &IdLength::Short.format(&self.id));
@@ -203,7 +203,7 @@ fn require_known_task(task: &str, tasks: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let list: String = tasks.iter().map(|task| format!("\n  * {}", text::printable(task))).collect();
-    let suggestion = nomadd_text::nearest(task, tasks.iter().map(String::as_str));
+    let suggestion = nomadd_text::closest_match(task, tasks.iter().map(String::as_str));
     let hint = suggestion.map(|name| format!("\nDid you mean {name:?}?")).unwrap_or_default();
     Err(Failure::new(format!("Could not find task named: {task}, found:{list}{hint}")))
 }

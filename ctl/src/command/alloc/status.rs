@@ -71,7 +71,7 @@ pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &C
 
 async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
     let selected = select::allocation(context, prefix, IdLength::from_verbose(args.verbose)).await?;
-    let value = selected.read().await?;
+    let value = selected.fetch_json().await?;
     if let Some(text) = args.output.render_with_omitted_fields(&value, Allocation::complete)? {
         print!("{text}");
         return Ok(0);

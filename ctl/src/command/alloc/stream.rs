@@ -77,14 +77,14 @@ pub async fn print_stream(
         }
         StreamRange::Lines(lines) => lines,
     };
-    let (tail, window) = read_tail(client, &request, lines).await?;
+    let (tail, tail_bytes) = read_tail(client, &request, lines).await?;
     let tail = tail.data.0;
     if !options.follow {
         return Ok(write_output(options.destination, last_lines(&tail, lines)));
     }
     // Follow from the same offset before the end. The first `tail.len()` bytes are the backlog and the rest is new, so
     // no line is cut or missed between the two requests.
-    let mut frames = client.frames(with_origin(request, true, "end", window)).await?;
+    let mut frames = client.frames(with_origin(request, true, "end", tail_bytes)).await?;
     let mut received = Vec::new();
     let deadline = tokio::time::Instant::now() + BACKLOG_TIMEOUT;
     while received.len() < tail.len() {
@@ -108,14 +108,14 @@ pub async fn print_stream(
 /// Reads enough of a stream's end to contain `lines` whole lines. Returns it as one frame, with the number of bytes
 /// requested.
 pub async fn read_tail(client: &Client, request: &Request, lines: usize) -> Result<(StreamFrame, u64), ApiError> {
-    let mut window = (lines as u64).saturating_mul(BYTES_PER_LINE).clamp(4096, MAX_TAIL_BYTES);
+    let mut tail_bytes = (lines as u64).saturating_mul(BYTES_PER_LINE).clamp(4096, MAX_TAIL_BYTES);
     loop {
-        let tail = collect(client.frames(with_origin(request.clone(), false, "end", window)).await?).await?;
-        let has_enough_lines = count_newlines(&tail.data.0) > lines || (tail.data.0.len() as u64) < window;
-        if has_enough_lines || window >= MAX_TAIL_BYTES {
-            return Ok((tail, window));
+        let tail = collect(client.frames(with_origin(request.clone(), false, "end", tail_bytes)).await?).await?;
+        let has_enough_lines = count_newlines(&tail.data.0) > lines || (tail.data.0.len() as u64) < tail_bytes;
+        if has_enough_lines || tail_bytes >= MAX_TAIL_BYTES {
+            return Ok((tail, tail_bytes));
         }
-        window = window.saturating_mul(4).min(MAX_TAIL_BYTES);
+        tail_bytes = tail_bytes.saturating_mul(4).min(MAX_TAIL_BYTES);
     }
 }
 

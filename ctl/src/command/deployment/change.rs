@@ -91,7 +91,7 @@ pub async fn monitor_evaluation(
         return Ok(0);
     }
     println!();
-    let result = monitor::watch(context, &eval_id, id_length).await?;
+    let result = monitor::watch_evaluation(context, &eval_id, id_length).await?;
     // After a deliberate failure with auto-revert, the exit code reflects the rollback.
     match result
         .deployment

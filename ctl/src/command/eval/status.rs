@@ -90,7 +90,11 @@ fn format_status(view: &EvaluationView, verbose: bool, context: &Context, now: T
     parts.extend(format_annotations(view, verbose).map(|table| section("Plan Annotations", table)));
     if !view.evaluation.failed_tg_allocs.is_empty() {
         let groups = view.evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
-            format!("{}\n{}", placement::summary_line(group, metric), placement::reasons(metric, "  ").join("\n"))
+            format!(
+                "{}\n{}",
+                placement::summary_line(group, metric),
+                placement::failure_reasons(metric, "  ").join("\n")
+            )
         });
         parts.push(section("Failed Placements", groups.collect::<Vec<_>>().join("\n\n")));
     }

@@ -46,7 +46,7 @@ fn check_topic(topic: &str) -> Result<(), Failure> {
     if name.is_empty() || TOPICS.contains(&name) {
         return Ok(());
     }
-    let hint = match nomadd_text::nearest(name, TOPICS) {
+    let hint = match nomadd_text::closest_match(name, TOPICS) {
         Some(suggestion) => format!("did you mean {suggestion:?}?"),
         None => format!("the topics are {}", TOPICS[1..].join(", ")),
     };

@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::JobAction;
 
 use super::requests;
-use crate::command::alloc::exec::Session;
+use crate::command::alloc::exec::SessionFlags;
 use crate::command::alloc::select::{self, SelectedAllocation, Selector};
 use crate::command::{arguments, find};
 use crate::context::Context;
@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(long, value_name = "TASK", default_value = "", hide_default_value = true)]
     task: String,
     #[command(flatten)]
-    session: Session,
+    session: SessionFlags,
 }
 
 /// Runs the action and returns its exit code.

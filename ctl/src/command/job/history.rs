@@ -97,6 +97,6 @@ fn format_version(job: &Job, job_diff: Option<&JobDiff>, context: &Context) -> S
     }
     let Some(job_diff) = job_diff else { return block.render() };
     // The diff is appended separately, because `KeyValueBlock` would escape its newlines and colours.
-    let head = block.with("Diff", " ").render();
-    format!("{} \n{}", head.trim_end(), diff::format_job_diff(job_diff, false, context))
+    let header = block.with("Diff", " ").render();
+    format!("{} \n{}", header.trim_end(), diff::format_job_diff(job_diff, false, context))
 }

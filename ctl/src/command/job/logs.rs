@@ -80,7 +80,7 @@ fn parse_pattern(text: &str) -> Result<Regex, String> {
 struct TaskLog {
     allocation: AllocationId,
     task: String,
-    kind: &'static str,
+    log_type: &'static str,
     line_prefix: String,
     grep: Option<Regex>,
 }
@@ -119,7 +119,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             // Only logs that exist at the start are tailed. Later ones are shown in full.
             let tail_lines = tail_lines.take();
             for log in allocations.iter().rev().flat_map(|allocation| select_logs(allocation, &args, &context)) {
-                if opened_logs.insert((log.allocation, log.task.clone(), log.kind)) {
+                if opened_logs.insert((log.allocation, log.task.clone(), log.log_type)) {
                     let reader = LogReader::new(context.client.clone(), log, tail_lines, true);
                     log_streams.streams.spawn(copy_lines(reader, log_streams.line_sender.clone()));
                 }
@@ -137,7 +137,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         log_count += 1;
         let mut reader = LogReader::new(context.client.clone(), log, tail_lines, false);
         loop {
-            match reader.next().await {
+            match reader.read_journal_line().await {
                 Ok(Some(line)) => println!("{line}"),
                 Ok(None) => break,
                 Err(reason) => {
@@ -160,7 +160,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 /// A resumable source of lines. After an error, reading continues with the next unread line.
 trait LineSource: Send {
     /// Returns the next line, `None` at the end, or an error that may be retried.
-    fn next(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    fn read_journal_line(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
 }
 
 /// The tokio tasks that copy logs, and the channel they print to.
@@ -244,7 +244,7 @@ async fn watch_allocations(
 async fn copy_lines(mut source: impl LineSource, line_sender: mpsc::Sender<String>) {
     let (mut backoff, mut last_error) = (REOPEN_BACKOFF, String::new());
     loop {
-        match source.next().await {
+        match source.read_journal_line().await {
             Ok(None) => return,
             Ok(Some(line)) => {
                 (backoff, last_error) = (REOPEN_BACKOFF, String::new());
@@ -272,7 +272,7 @@ fn select_logs(allocation: &AllocationListStub, args: &Args, context: &Context) 
     if args.group.as_deref().is_some_and(|group| group != &*allocation.task_group) {
         return Vec::new();
     }
-    let kinds: &[&'static str] = match (args.stdout, args.stderr) {
+    let log_types: &[&'static str] = match (args.stdout, args.stderr) {
         (true, false) => &["stdout"],
         (false, true) => &["stderr"],
         _ => &["stdout", "stderr"],
@@ -284,12 +284,12 @@ fn select_logs(allocation: &AllocationListStub, args: &Args, context: &Context) 
     started_tasks
         .flat_map(|(task, _)| {
             let id = &id;
-            kinds.iter().map(move |kind| {
-                let line_prefix = format_prefix(context, &format!("{id} {task}"), kind);
+            log_types.iter().map(move |log_type| {
+                let line_prefix = format_prefix(context, &format!("{id} {task}"), log_type);
                 TaskLog {
                     allocation: allocation.id,
                     task: task.to_string(),
-                    kind,
+                    log_type,
                     line_prefix,
                     grep: args.grep.clone(),
                 }
@@ -299,7 +299,7 @@ fn select_logs(allocation: &AllocationListStub, args: &Args, context: &Context) 
 }
 
 /// Formats a line prefix: the source and a marker for the stream.
-fn format_prefix(context: &Context, source: &str, kind: &str) -> String {
-    let (style, marker) = if kind == "stderr" { ("31", "!") } else { ("36", "|") };
-    context.paint(style, &format!("{} {marker}", crate::text::printable(source)))
+fn format_prefix(context: &Context, source: &str, log_type: &str) -> String {
+    let (ansi_color, marker) = if log_type == "stderr" { ("31", "!") } else { ("36", "|") };
+    context.paint(ansi_color, &format!("{} {marker}", crate::text::printable(source)))
 }

@@ -11,16 +11,17 @@ use crate::text::printable;
 ///
 /// Allocations of older job versions may have other groups and tasks, so those count too.
 pub fn validate(job: &Job, allocations: &[AllocationListStub], groups: &[&str], tasks: &[&str]) -> Result<(), Failure> {
-    let mut pairs: Vec<(&str, &str)> = Vec::new();
+    let mut group_task_pairs: Vec<(&str, &str)> = Vec::new();
     for group in &job.task_groups {
-        pairs.extend(group.tasks.iter().map(|task| (group.name.as_str(), task.name.as_str())));
+        group_task_pairs.extend(group.tasks.iter().map(|task| (group.name.as_str(), task.name.as_str())));
     }
     for allocation in allocations {
-        pairs.extend(allocation.task_states.keys().map(|task| (allocation.task_group.as_str(), task.as_str())));
+        group_task_pairs
+            .extend(allocation.task_states.keys().map(|task| (allocation.task_group.as_str(), task.as_str())));
     }
-    require_known(job, "group", groups, &pairs.iter().map(|(group, _)| *group).collect())?;
-    pairs.retain(|(group, _)| groups.iter().all(|name| name.is_empty()) || groups.contains(group));
-    require_known(job, "task", tasks, &pairs.iter().map(|(_, task)| *task).collect())
+    require_known(job, "group", groups, &group_task_pairs.iter().map(|(group, _)| *group).collect())?;
+    group_task_pairs.retain(|(group, _)| groups.iter().all(|name| name.is_empty()) || groups.contains(group));
+    require_known(job, "task", tasks, &group_task_pairs.iter().map(|(_, task)| *task).collect())
 }
 
 fn require_known(job: &Job, kind: &str, names: &[&str], known_names: &BTreeSet<&str>) -> Result<(), Failure> {

@@ -66,7 +66,7 @@ async fn plan(args: Args, context: Context) -> CommandResult {
             run_arguments.insert_str(0, flag);
         }
     }
-    let context = file.context(&context);
+    let context = file.request_context(&context);
     print_file_warnings(&file.warnings);
     let body = JobPlanRequest {
         // The exit code depends on the diff, even if it is not shown.
@@ -121,7 +121,7 @@ fn format_dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context,
                 lines.push(String::new());
             }
             lines.push(context.paint("33", &format!("  {}", placement::summary_line(group, metric))));
-            lines.extend(placement::reasons(metric, "    ").iter().map(|line| context.paint("33", line)));
+            lines.extend(placement::failure_reasons(metric, "    ").iter().map(|line| context.paint("33", line)));
         }
     }
     let next_launch = response.next_periodic_launch;

@@ -47,9 +47,10 @@ pub async fn fetch_dependencies(client: &Client, job: &str) -> Result<Vec<Depend
 pub async fn fetch_allocations(
     resolved: &ResolvedJob,
     context: &Context,
-    all: bool,
+    include_earlier_jobs: bool,
 ) -> Result<Vec<AllocationListStub>, Failure> {
-    let request = Request::get(resolved.path("/allocations")).query("all", if all { "true" } else { "" });
+    let request =
+        Request::get(resolved.path("/allocations")).query("all", if include_earlier_jobs { "true" } else { "" });
     let list = call::<Option<Vec<AllocationListStub>>>(context, request, "retrieving allocations").await?;
     let mut list = list.unwrap_or_default();
     crate::show::allocations::sort_newest_first(&mut list);

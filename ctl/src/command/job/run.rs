@@ -68,7 +68,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         print!("{}", json.unwrap_or_default());
         return Ok(0);
     }
-    let context = file.context(&context);
+    let context = file.request_context(&context);
     let check_index = args.check_index.as_deref().map(parse_check_index).transpose()?;
     let response = register(&args, &file, check_index, &context).await?;
     print_server_warnings(&response.warnings, &context);
@@ -88,12 +88,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     hint::print_web_ui_link(&context, "this job", &page).await;
-    let result = monitor::watch(&context, &response.eval_id.to_string(), id_length).await?;
+    let result = monitor::watch_evaluation(&context, &response.eval_id.to_string(), id_length).await?;
     match (args.wait, result.deployment) {
         (false, _) => Ok(result.exit_code()),
         (true, Some(deployment)) if deployment.status != DeploymentStatus::Successful => Ok(1),
         (true, Some(_)) => Ok(0),
-        (true, None) if result.unplaced => Ok(2),
+        (true, None) if result.has_unplaced_allocations => Ok(2),
         (true, None) => wait::wait_for_outcome(&context, &file.id(), response.eval_create_index).await,
     }
 }

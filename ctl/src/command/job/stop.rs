@@ -89,5 +89,7 @@ async fn stop(args: &Args, prefix: &str, resolved: &ResolvedJob, context: &Conte
         return Ok(0);
     }
     // Stopping cancels a running deployment, which is not a failure of this command.
-    monitor::watch(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose)).await.map(|_| 0)
+    monitor::watch_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose))
+        .await
+        .map(|_| 0)
 }

@@ -1,7 +1,7 @@
 //! `job validate`: validates a job file on the servers, or locally with the same rules if none responds.
 
 use nomadd_admission::{
-    AdmissionContext, BuiltinDriverValidator, Limits, ScopeLookup, admit, error_text, warning_text,
+    AdmissionContext, BuiltinDriverValidator, ClusterLookup, Limits, admit, error_text, warning_text,
 };
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{JobValidateRequest, JobValidateResponse, Namespace, NodePool, SchedulerConfiguration, spec};
@@ -28,7 +28,7 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let path = arguments::exactly_one(&args.path, "<path>", "job validate")?;
     let file = jobfile::read(path, &args.file).await?;
-    let context = file.context(&context);
+    let context = file.request_context(&context);
     print_file_warnings(&file.warnings);
     let to_failure = |error: &ApiError| Failure::request("validating job", error);
     let body = JobValidateRequest { job: Some(file.job.clone()), ..JobValidateRequest::default() };
@@ -44,7 +44,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
     };
     if !response.error.is_empty() {
-        let locations = file.locations(&response.error);
+        let locations = file.error_locations(&response.error);
         let message = format!("Job validation errors:\n{}\n{locations}", response.error.trim_end());
         return Err(Failure::new(message));
     }
@@ -60,7 +60,7 @@ struct PermissiveCluster {
     node_pool: NodePool,
 }
 
-impl ScopeLookup for PermissiveCluster {
+impl ClusterLookup for PermissiveCluster {
     fn namespace(&self, _: &str) -> Option<&Namespace> {
         Some(&self.namespace)
     }
@@ -78,9 +78,9 @@ fn validate_locally(job: spec::Job, context: &Context) -> JobValidateResponse {
         namespace: context.namespace(),
         limits: Limits { max_priority: HIGHEST_PRIORITY, ..Limits::default() },
         scheduler: &scheduler,
-        scope: &PermissiveCluster::default(),
+        cluster_lookup: &PermissiveCluster::default(),
         drivers: &BuiltinDriverValidator,
-        existing: None,
+        existing_job: None,
         now: text::now(),
     };
     let (errors, warnings) = match admit(job, &admission) {

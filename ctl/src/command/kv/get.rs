@@ -57,7 +57,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
 fn format_entry(entry: &KvEntry, args: &Args) -> Vec<u8> {
     let KvEntry { lock_index, key, flags, value, create_index, modify_index } = entry;
     let key = printable(key);
-    let head = match (args.detailed, args.recurse) {
+    let before_value = match (args.detailed, args.recurse) {
         (true, _) => format!(
             "CreateIndex      {create_index}\nFlags            {flags}\nKey              {key}\nLockIndex        {lock_index}\n\
              ModifyIndex      {modify_index}\nSession          -\nValue            "
@@ -66,5 +66,5 @@ fn format_entry(entry: &KvEntry, args: &Args) -> Vec<u8> {
         (false, false) => String::new(),
     };
     let value = if args.base64 { BASE64_STANDARD.encode(&value.0.0).into_bytes() } else { value.0.0.clone() };
-    [head.as_bytes(), &value, b"\n"].concat()
+    [before_value.as_bytes(), &value, b"\n"].concat()
 }

@@ -95,7 +95,7 @@ impl Listener {
 
 impl Redirect {
     /// Shows the outcome in the browser.
-    pub async fn finish(self, succeeded: bool) {
+    pub async fn respond_with_outcome(self, succeeded: bool) {
         match succeeded {
             true => {
                 respond(self.stream, "200 OK", "You are signed in. Close this window and return to the terminal.").await
@@ -151,7 +151,7 @@ mod tests {
         let login = async {
             let redirect = listener.wait_for_redirect("a+b").await.unwrap();
             assert_eq!(redirect.parameters["code"], "x y");
-            redirect.finish(true).await;
+            redirect.respond_with_outcome(true).await;
         };
         assert_eq!(tokio::join!(browser, login).0, ["404", "404", "200"]);
     }

@@ -89,7 +89,7 @@ fn from_fields(mut fields: Fields) -> Result<Namespace, Failure> {
             enabled_network_modes: block.take_strings("enabled_network_modes")?.unwrap_or_default(),
             disabled_network_modes: block.take_strings("disabled_network_modes")?.unwrap_or_default(),
         });
-        block.finish()?;
+        block.reject_unknown_keys()?;
     }
     if let Some(mut block) = fields.take_block("node_pool_config")? {
         namespace.node_pool_configuration = Some(NamespaceNodePoolConfiguration {
@@ -97,7 +97,7 @@ fn from_fields(mut fields: Fields) -> Result<Namespace, Failure> {
             allowed: block.take_strings("allowed")?,
             denied: block.take_strings("denied")?.unwrap_or_default(),
         });
-        block.finish()?;
+        block.reject_unknown_keys()?;
     }
     for (block_name, reason) in
         [("vault", "each task selects its own Vault cluster"), ("consul", "an agent has at most one Consul cluster")]
@@ -106,7 +106,7 @@ fn from_fields(mut fields: Fields) -> Result<Namespace, Failure> {
             return Err(Failure::new(format!("Error parsing input: a {block_name} block is not supported: {reason}")));
         }
     }
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     Ok(namespace)
 }
 

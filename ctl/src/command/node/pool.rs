@@ -50,14 +50,14 @@ pub struct ShowArgs {
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
-    page: Page,
+    page: PageFlags,
     #[command(flatten)]
     output: Output,
 }
 
 /// The pagination flags.
 #[derive(Debug, Default, clap::Args)]
-pub struct Page {
+pub struct PageFlags {
     /// Maximum number of results per page
     #[arg(long, value_name = "COUNT")]
     per_page: Option<u64>,
@@ -66,7 +66,7 @@ pub struct Page {
     page_token: String,
 }
 
-impl Page {
+impl PageFlags {
     fn apply_to(&self, request: Request) -> Request {
         let per_page = self.per_page.map(|count| count.to_string()).unwrap_or_default();
         request.query("per_page", per_page).query("next_token", &self.page_token)
@@ -80,7 +80,7 @@ pub struct List {
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
-    page: Page,
+    page: PageFlags,
     #[command(flatten)]
     output: Output,
 }
@@ -103,7 +103,13 @@ impl Pool {
 /// Shows one pool, for the top-level `status` command.
 pub async fn show_info(name: &str, output: Output, context: &Context) -> CommandResult {
     show_one(
-        ShowArgs { pool: vec![name.to_owned()], verbose: false, filter: String::new(), page: Page::default(), output },
+        ShowArgs {
+            pool: vec![name.to_owned()],
+            verbose: false,
+            filter: String::new(),
+            page: PageFlags::default(),
+            output,
+        },
         context,
         "",
         format_info,

@@ -76,7 +76,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.verbose {
         eprintln!("< {:?} {}", response.version(), response.status());
         for (name, value) in response.headers() {
-            eprintln!("< {}: {}", canonical_header_name(name.as_str()), String::from_utf8_lossy(value.as_bytes()));
+            eprintln!("< {}: {}", capitalize_header_name(name.as_str()), String::from_utf8_lossy(value.as_bytes()));
         }
     }
     let status = response.status();
@@ -212,7 +212,7 @@ fn curl_command(
 }
 
 /// Capitalises each word of a header name.
-fn canonical_header_name(name: &str) -> String {
+fn capitalize_header_name(name: &str) -> String {
     let capitalize = |word: &str| {
         let mut letters = word.chars();
         letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
@@ -225,8 +225,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_names_are_canonicalized() {
-        assert_eq!(canonical_header_name("x-nomad-index"), "X-Nomad-Index");
+    fn header_names_are_capitalized() {
+        assert_eq!(capitalize_header_name("x-nomad-index"), "X-Nomad-Index");
     }
 
     #[test]

@@ -97,7 +97,7 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
     }
     let targets = agents::select_targets(&client, &args, &agent_info).await?;
 
-    let progress = Progress::new(context.is_terminal, args.verbose);
+    let progress = Progress::new(context.stdout_is_terminal, args.verbose);
     println!("Starting debugger...\n");
     print!("{}", format_banner(&args, &targets, &agent_info, &client, &namespace));
     println!("\nCapturing cluster data...");

@@ -105,7 +105,7 @@ impl Root {
 
 async fn export(args: KeyFile, context: &Context) -> CommandResult {
     let file = arguments::exactly_one(&args.file, "<file>", "operator root keyring export")?;
-    if file == "-" && context.is_terminal {
+    if file == "-" && context.stdout_is_terminal {
         return Err(Failure::new("Root keys are not printed on a terminal; name a file, or pipe them into a program"));
     }
     let keys = context.client.export_root_keys().await.map_err(to_failure)?;

@@ -101,7 +101,7 @@ fn write_failure(file: &Path, error: &std::io::Error) -> Failure {
 async fn download(context: &Context, request: Request, file: &Path) -> Result<(), Failure> {
     let to_failure = |text: String| Failure::new(format!("Failed to get snapshot file: {text}"));
     let response = context.client.send(request).await.map_err(|error| to_failure(format_error_chain(&error)))?;
-    let expected =
+    let expected_digest =
         response.headers().get("Digest").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let mut body = response.into_body();
     // A snapshot contains tokens and job secrets.
@@ -115,9 +115,11 @@ async fn download(context: &Context, request: Request, file: &Path) -> Result<()
         out.write_all(&data).await.map_err(|error| write_failure(file, &error))?;
     }
     // Detect a truncated download now, and not when the backup is needed.
-    let actual = format!("sha-256={}", base64::engine::general_purpose::STANDARD.encode(hasher.finalize()));
-    if !expected.is_empty() && expected != actual {
-        return Err(to_failure(format!("the download is corrupt: its checksum is {actual}, not {expected}")));
+    let actual_digest = format!("sha-256={}", base64::engine::general_purpose::STANDARD.encode(hasher.finalize()));
+    if !expected_digest.is_empty() && expected_digest != actual_digest {
+        return Err(to_failure(format!(
+            "the download is corrupt: its checksum is {actual_digest}, not {expected_digest}"
+        )));
     }
     out.sync_all().await.map_err(|error| write_failure(file, &error))
 }

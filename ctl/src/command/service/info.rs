@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use nomadd_api::{ApiError, ListOptions};
 use nomadd_model::{CheckState, Provider, ServiceDetail};
 
-use crate::command::page::{self, Page};
+use crate::command::page::{self, PageFlags};
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
-    page: Page,
+    page: PageFlags,
     /// Show all fields of each instance
     #[arg(long)]
     verbose: bool,

@@ -23,7 +23,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
     let path = super::checked_path(arguments::exactly_one(&args.path, "<path>", "var get")?, context)?;
-    let format = args.out.unwrap_or(if context.is_terminal { Format::Table } else { Format::Json });
+    let format = args.out.unwrap_or(if context.stdout_is_terminal { Format::Table } else { Format::Json });
     render::check_template(format == Format::GoTemplate, args.template.as_deref())?;
     let found = context.client.variable(path).await.map_err(|error| Failure::request("retrieving variable", &error))?;
     let variable = found.ok_or_else(|| Failure::new("Variable not found"))?;

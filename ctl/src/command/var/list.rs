@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::render;
 use crate::command::arguments;
-use crate::command::page::{self, Page};
+use crate::command::page::{self, PageFlags};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
@@ -23,7 +23,7 @@ pub struct Args {
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
-    page: Page,
+    page: PageFlags,
     /// Output format [default: table on a terminal, else json]
     #[arg(long, value_name = "FORMAT")]
     out: Option<ListFormat>,
@@ -46,7 +46,7 @@ enum ListFormat {
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
     let prefix = arguments::at_most_one(&args.prefix, "<prefix>", "var list")?.unwrap_or_default().to_owned();
-    let format = args.out.unwrap_or(if context.is_terminal { ListFormat::Table } else { ListFormat::Json });
+    let format = args.out.unwrap_or(if context.stdout_is_terminal { ListFormat::Table } else { ListFormat::Json });
     render::check_template(format == ListFormat::GoTemplate, args.template.as_deref())?;
     let options = ListOptions { prefix, filter: args.filter, ..args.page.options() };
     let response =

@@ -38,7 +38,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let format = args.out.unwrap_or(if context.is_terminal { Format::None } else { Format::Json });
+    let format = args.out.unwrap_or(if context.stdout_is_terminal { Format::None } else { Format::Json });
     render::check_template(format == Format::GoTemplate, args.template.as_deref())?;
     let mut variable = build_variable(&args.positionals, args.syntax)?;
     if variable.items.is_empty() {

@@ -111,16 +111,16 @@ fn quote_hcl(text: &str) -> String {
 }
 
 fn format_table(variable: &Variable, context: &Context) -> String {
-    let mut head = KeyValueBlock::new()
+    let mut summary = KeyValueBlock::new()
         .with("Namespace", &variable.namespace)
         .with("Path", &variable.path)
         .with("Create Time", text::local_time(Time(variable.create_time)));
     if variable.modify_time != variable.create_time {
-        head.add("Modify Time", text::local_time(Time(variable.modify_time)));
+        summary.add("Modify Time", text::local_time(Time(variable.modify_time)));
     }
-    head.add("Check Index", variable.modify_index);
+    summary.add("Check Index", variable.modify_index);
     let items = variable.items.iter().fold(KeyValueBlock::new(), |block, (key, value)| block.with(key, value));
-    format!("{}\n\n{}\n{}", head.render(), context.bold("Items"), items.render())
+    format!("{}\n\n{}\n{}", summary.render(), context.bold("Items"), items.render())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::specfile::Fields;
 
 /// Parses a file. Of the fields that servers set, only the modify index is kept, for check-and-set.
 pub fn parse(name: &str, text: &str) -> Result<Variable, Failure> {
-    let mut fields = Fields::parse_exact(name, text)?.with_api_names();
+    let mut fields = Fields::parse_keeping_number_text(name, text)?.with_api_names();
     let variable = Variable {
         namespace: fields.take_string("namespace")?.unwrap_or_default().into(),
         path: fields.take_string("path")?.unwrap_or_default().into(),
@@ -22,7 +22,7 @@ pub fn parse(name: &str, text: &str) -> Result<Variable, Failure> {
         fields.take_string(key)?;
     }
     fields.take_block("lock")?;
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     Ok(variable)
 }
 

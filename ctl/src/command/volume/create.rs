@@ -139,9 +139,9 @@ async fn wait_until_ready(volume: &HostVolume, id_length: IdLength, context: &Co
             return Ok(());
         }
         if state != "pending" || Instant::now() > deadline {
-            let status = suggested_command("node status", "", &volume.node_id);
+            let status_command = suggested_command("node status", "", &volume.node_id);
             return Err(Failure::new(format!(
-                "Volume {:?} is {state}: its node does not report it. See '{status}'",
+                "Volume {:?} is {state}: its node does not report it. See '{status_command}'",
                 volume.name
             )));
         }

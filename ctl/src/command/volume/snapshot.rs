@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use nomadd_model::{CSISnapshot, Time};
 
-use crate::command::page::{self, Page};
+use crate::command::page::{self, PageFlags};
 use crate::command::plugin;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -59,7 +59,7 @@ pub struct List {
     #[arg(long, value_name = "KEY=VALUE")]
     secret: Vec<String>,
     #[command(flatten)]
-    page: Page,
+    page: PageFlags,
     /// Accepted for compatibility; full IDs are always shown
     #[arg(long = "verbose", hide = true)]
     _verbose: bool,

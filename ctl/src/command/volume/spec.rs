@@ -32,13 +32,13 @@ pub enum Spec {
 
 /// Parses a file. What depends on the cluster, or on whether the volume is created or registered, is left to the servers.
 pub fn parse(name: &str, text: &str) -> Result<Spec, Failure> {
-    let mut fields = Fields::parse_exact(name, text)?;
+    let mut fields = Fields::parse_keeping_number_text(name, text)?;
     let spec = match fields.take_choice("type", &["csi", "host"])?.as_deref() {
         Some("csi") => Spec::Csi(Box::new(parse_csi_volume(&mut fields)?)),
         Some(_) => Spec::Host(Box::new(parse_host_volume(&mut fields)?)),
         None => return Err(fields.missing_key_failure("type", "set type = \"csi\" or type = \"host\"")),
     };
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     Ok(spec)
 }
 
@@ -69,7 +69,7 @@ fn parse_capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<
         let pair = pair.ok_or_else(|| {
             block.missing_key_failure("access_mode", "a capability needs access_mode and attachment_mode")
         })?;
-        block.finish()?;
+        block.reject_unknown_keys()?;
         if !pairs.contains(&pair) {
             pairs.push(pair);
         }
@@ -79,7 +79,7 @@ fn parse_capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<
 
 fn parse_csi_volume(fields: &mut Fields) -> Result<CSIVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| CSIVolumeCapability { access_mode, attachment_mode };
-    let duration = |text: &str| nomadd_model::Duration::parse(text).ok().filter(|span| span.0 >= 0);
+    let duration = |text: &str| nomadd_model::Duration::parse(text).ok().filter(|parsed| parsed.0 >= 0);
     Ok(CSIVolume {
         id: string_or_default(fields, "id")?,
         name: string_or_default(fields, "name")?,
@@ -108,14 +108,14 @@ fn parse_mount_options(mut fields: Fields) -> Result<CSIMountOptions, Failure> {
         fs_type: string_or_default(&mut fields, "fs_type")?,
         mount_flags: fields.take_strings("mount_flags")?,
     };
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     Ok(options)
 }
 
 fn parse_topology_request(mut fields: Fields) -> Result<CSITopologyRequest, Failure> {
     let required = parse_topologies(&mut fields, "required")?;
     let preferred = parse_topologies(&mut fields, "preferred")?;
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     Ok(CSITopologyRequest { preferred, required })
 }
 
@@ -124,9 +124,9 @@ fn parse_topologies(fields: &mut Fields, key: &'static str) -> Result<Vec<CSITop
     for mut list in fields.take_blocks(key)? {
         for mut topology in list.take_blocks("topology")? {
             parsed.push(CSITopology { segments: topology.take_map("segments")?.unwrap_or_default() });
-            topology.finish()?;
+            topology.reject_unknown_keys()?;
         }
-        list.finish()?;
+        list.reject_unknown_keys()?;
     }
     Ok(parsed)
 }
@@ -163,6 +163,6 @@ fn parse_constraint(mut fields: Fields) -> Result<Constraint, Failure> {
             (constraint.operand, constraint.r_target) = (operator.to_owned(), value);
         }
     }
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     Ok(constraint)
 }

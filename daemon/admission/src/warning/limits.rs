@@ -34,7 +34,7 @@ fn log_storage_warning(group: &TaskGroup) -> Option<String> {
 
 fn kill_timeout_warnings(job: &Job, nodes: &[&Node]) -> Vec<String> {
     let mut nodes_by_limit: BTreeMap<Duration, usize> = BTreeMap::new();
-    for node in nodes.iter().filter(|node| nomadd_scheduler::feasible::is_in_scope(job, node)) {
+    for node in nodes.iter().filter(|node| nomadd_scheduler::feasible::is_in_pool_and_datacenters(job, node)) {
         let limit = node.attributes.get(MAX_KILL_TIMEOUT_ATTRIBUTE).and_then(|text| Duration::parse(text).ok());
         *nodes_by_limit.entry(limit.unwrap_or(DEFAULT_MAX_KILL_TIMEOUT)).or_default() += 1;
     }
@@ -43,12 +43,12 @@ fn kill_timeout_warnings(job: &Job, nodes: &[&Node]) -> Vec<String> {
     for group in &job.task_groups {
         for task in group.tasks.iter().filter(|task| task.kill_timeout > lowest) {
             let capping_nodes: usize = nodes_by_limit.range(..task.kill_timeout).map(|(_, count)| count).sum();
-            let scope = match capping_nodes {
+            let where_capped = match capping_nodes {
                 0 => "by default".to_owned(),
                 _ => format!("on {capping_nodes} of {} nodes", nodes_by_limit.values().sum::<usize>()),
             };
             warnings.push(format!(
-                "group {:?}, task {:?}: kill_timeout {} is capped {scope}, to as little as {lowest}; raise client.max_kill_timeout in the agent's configuration",
+                "group {:?}, task {:?}: kill_timeout {} is capped {where_capped}, to as little as {lowest}; raise client.max_kill_timeout in the agent's configuration",
                 group.name, task.name, task.kill_timeout
             ));
         }

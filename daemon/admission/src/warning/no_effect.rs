@@ -66,9 +66,9 @@ pub(super) fn group_warnings(group: &TaskGroup) -> Vec<String> {
             "no CNI plugin sets it up",
         );
     }
-    let sets_names =
+    let sets_dns_or_hostname =
         |network: &NetworkResource| network.dns.is_some() || (!network.hostname.is_empty() && !is_host_mode(network));
-    if group.networks.iter().any(sets_names) {
+    if group.networks.iter().any(sets_dns_or_hostname) {
         for task in group.tasks.iter().filter(|task| task.driver == "raw_exec") {
             warnings.0.push(format!(
                 "dns and hostname of the network have no effect on task {:?}: raw_exec sees the files and the name of the host",

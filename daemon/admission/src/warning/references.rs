@@ -17,7 +17,7 @@ const MAX_NODE_LOOKUPS: usize = 64;
 /// How many references are reported for one job.
 const MAX_WARNINGS: usize = 20;
 
-const NODE_NAMES: [&str; 6] =
+const NODE_VARIABLES: [&str; 6] =
     ["node.unique.id", "node.unique.name", "node.datacenter", "node.region", "node.class", "node.pool"];
 /// Variables of every group, without the prefix `NOMAD_`.
 const GROUP_VARIABLES: [&str; 13] = [
@@ -70,13 +70,13 @@ pub(super) fn check(job: &Job, nodes: &[&Node]) -> Vec<String> {
     for group in &job.task_groups {
         let (group_meta, ports) = (meta_names(group.meta.keys()), port_names(group));
         let scope =
-            Scope { task: None, meta: [&job_meta, &group_meta, &group_meta], ports: &ports, renders_env: false };
+            Scope { task: None, meta: [&job_meta, &group_meta, &group_meta], ports: &ports, has_env_template: false };
         checker.check(&format!("group {:?}", group.name), &scope, &fields::group_fields(group));
         for task in &group.tasks {
-            let renders_env = task.templates.iter().any(|template| template.envvars);
+            let has_env_template = task.templates.iter().any(|template| template.envvars);
             let task_meta = meta_names(task.meta.keys());
             let scope =
-                Scope { task: Some(task), meta: [&job_meta, &group_meta, &task_meta], ports: &ports, renders_env };
+                Scope { task: Some(task), meta: [&job_meta, &group_meta, &task_meta], ports: &ports, has_env_template };
             checker.check(&format!("group {:?}, task {:?}", group.name, task.name), &scope, &fields::task_fields(task));
         }
     }
@@ -89,7 +89,7 @@ struct Scope<'a> {
     meta: [&'a BTreeSet<String>; 3],
     ports: &'a BTreeSet<String>,
     /// Whether a template adds variables, whose names are not known here.
-    renders_env: bool,
+    has_env_template: bool,
 }
 
 struct Checker<'a> {
@@ -120,7 +120,7 @@ impl Checker<'_> {
     fn unresolved_cause(&mut self, scope: &Scope<'_>, kind: FieldKind, name: &str) -> Option<String> {
         match name.split_once('.') {
             Some(("node", _)) => {
-                (!NODE_NAMES.contains(&name)).then(|| format!("a node has only {}", NODE_NAMES.join(", ")))
+                (!NODE_VARIABLES.contains(&name)).then(|| format!("a node has only {}", NODE_VARIABLES.join(", ")))
             }
             Some(("attr" | "meta", _)) if self.may_resolve_on_a_node(name) => None,
             Some(("meta", key)) if scope.has_meta(key) => {
@@ -158,9 +158,9 @@ impl Scope<'_> {
 
     fn unresolved_variable(&self, kind: FieldKind, name: &str) -> Option<String> {
         let is_in_env = self.task.is_some_and(|task| task.env.contains_key(name));
-        let renders_env = self.renders_env;
+        let has_env_template = self.has_env_template;
         // The `env` block is resolved before its own variables, and those of templates, are set.
-        if kind != FieldKind::Env && (is_in_env || renders_env) {
+        if kind != FieldKind::Env && (is_in_env || has_env_template) {
             return None;
         }
         if let Some(builtin) = name.strip_prefix("NOMAD_").filter(|_| !is_in_env) {
@@ -168,13 +168,13 @@ impl Scope<'_> {
         }
         let inherits_host_env = self.task.is_some_and(|task| !CONTAINER_DRIVERS.contains(&task.driver.as_str()));
         let is_from_vault = name.starts_with("VAULT_") && self.task.is_some_and(|task| task.vault.is_some());
-        let is_for_task = matches!(kind, FieldKind::ShellScript | FieldKind::PassThrough);
-        if is_for_task || is_from_vault || inherits_host_env && USUAL_HOST_VARIABLES.contains(&name) {
+        let is_resolved_by_task = matches!(kind, FieldKind::ShellScript | FieldKind::PassThrough);
+        if is_resolved_by_task || is_from_vault || inherits_host_env && USUAL_HOST_VARIABLES.contains(&name) {
             return None;
         }
         let cause = match kind {
             FieldKind::Env if is_in_env => "an env block cannot refer to its own variables",
-            FieldKind::Env if renders_env => "an env block cannot refer to variables that a template sets",
+            FieldKind::Env if has_env_template => "an env block cannot refer to variables that a template sets",
             _ if inherits_host_env => {
                 "the job does not define it, so only an agent that has it in its own environment resolves it"
             }
@@ -200,7 +200,7 @@ impl Scope<'_> {
         let name = format!("NOMAD_{name}");
         let known: Vec<String> =
             GROUP_VARIABLES.iter().chain(&TASK_VARIABLES).map(|known| format!("NOMAD_{known}")).collect();
-        Some(match nomadd_text::nearest(&name, known.iter().map(String::as_str)) {
+        Some(match nomadd_text::closest_match(&name, known.iter().map(String::as_str)) {
             Some(nearest) => format!("there is no such variable; did you mean ${{{nearest}}}?"),
             None => "there is no such variable".to_owned(),
         })

@@ -9,7 +9,7 @@ mod warnings;
 use std::path::Path;
 
 use nomadd_admission::{
-    AdmissionContext, AdmissionError, AdmittedJob, DriverValidator, Limits, NoopDriverValidator, ScopeLookup, admit,
+    AdmissionContext, AdmissionError, AdmittedJob, ClusterLookup, DriverValidator, Limits, NoopDriverValidator, admit,
     warning_text,
 };
 use nomadd_model::{Job, Namespace, Node, NodePool, SchedulerConfiguration, Time, spec};
@@ -22,7 +22,7 @@ struct FakeCluster {
     scheduler: SchedulerConfiguration,
 }
 
-impl ScopeLookup for FakeCluster {
+impl ClusterLookup for FakeCluster {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.namespaces.iter().find(|namespace| namespace.name == name)
     }
@@ -51,7 +51,7 @@ fn fake_cluster() -> FakeCluster {
 fn admit_in(
     cluster: &FakeCluster,
     drivers: &dyn DriverValidator,
-    existing: Option<&Job>,
+    existing_job: Option<&Job>,
     job: &Value,
 ) -> Result<AdmittedJob, AdmissionError> {
     let submitted: spec::Job = serde_json::from_value(job.clone()).unwrap();
@@ -62,9 +62,9 @@ fn admit_in(
             namespace: "default",
             limits: Limits::default(),
             scheduler: &cluster.scheduler,
-            scope: cluster,
+            cluster_lookup: cluster,
             drivers,
-            existing,
+            existing_job,
             now: Time(1_795_230_658_775_099_746),
         },
     )

@@ -18,7 +18,7 @@ use hyper::{Request, Response, StatusCode};
 use nomadd_http1::{Options, ResponseBody};
 use nomadd_model::{AllocationId, ClientStatus, NodeId, Redacted, Time};
 use nomadd_rpc::{RpcError, TunnelHello};
-use nomadd_runtime::{Backoff, Pool, TaskKind};
+use nomadd_runtime::{Backoff, BlockingPool, TaskKind};
 use nomadd_text::error_chain;
 use serde::Deserialize;
 use tokio::runtime::Handle;
@@ -127,7 +127,7 @@ pub struct MigrationParams {
     /// The directory of the new allocation.
     pub directory: AllocationDirectory,
     /// The tasks of the group.
-    pub tasks: Vec<String>,
+    pub task_names: Vec<String>,
     /// The size limit of the content.
     pub max_bytes: u64,
 }
@@ -165,14 +165,14 @@ async fn download(context: &Arc<Context>, params: &MigrationParams) -> Result<Al
         result = request_snapshot(context, params, predecessor).await;
     }
     let response = result?;
-    let (root, tasks, max_bytes) = (staging.root().to_owned(), params.tasks.clone(), params.max_bytes);
+    let (root, task_names, max_bytes) = (staging.root().to_owned(), params.task_names.clone(), params.max_bytes);
     consume_body(response.into_body(), &context.import_pool, move |stream| {
         // An interrupted attempt may have left the staging directory behind.
         let _best_effort = std::fs::remove_dir_all(&root);
         // Other local users must not read or change the files during the download.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root);
         created.map_err(|source| ArchiveError::Io { operation: "create", path: root.clone(), source })?;
-        archive::unpack(stream, &root, &tasks, max_bytes)?;
+        archive::unpack(stream, &root, &task_names, max_bytes)?;
         // The files are never downloaded again, so a power loss must not leave them empty.
         let synced =
             std::fs::File::open(&root).and_then(|directory| rustix::fs::syncfs(directory).map_err(io::Error::from));
@@ -190,7 +190,7 @@ async fn request_snapshot(
     id: AllocationId,
 ) -> Result<Response<ResponseBody>, MigrationError> {
     let path = format!("/v1/client/allocation/{id}/snapshot");
-    match (send_request(context, &path, None).await, params.tasks.first()) {
+    match (send_request(context, &path, None).await, params.task_names.first()) {
         (Err(MigrationError::ErrorResponse { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
             let token = context.node.sign_identity(params.successor, &task.as_str().into(), DEFAULT_IDENTITY).await?;
             send_request(context, &path, Some(token)).await
@@ -363,7 +363,7 @@ async fn read_chunk(body: &mut ResponseBody, timeout: Duration) -> Option<io::Re
 /// Feeds a response body, chunk by chunk, to a blocking closure on the thread pool.
 async fn consume_body(
     mut body: ResponseBody,
-    pool: &Pool,
+    pool: &BlockingPool,
     consume: impl FnOnce(ChunkReader) -> Result<(), ArchiveError> + Send + 'static,
 ) -> Result<(), MigrationError> {
     let (sender, chunks) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
@@ -410,16 +410,16 @@ impl Read for ChunkReader {
 pub fn stream_archive(
     context: &Context,
     root: PathBuf,
-    tasks: Vec<String>,
-    hold: FileAccessGuard,
+    task_names: Vec<String>,
+    file_guard: FileAccessGuard,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
-    let (pool, reactor) = (context.export_pool.clone(), Handle::current());
+    let (pool, tokio_handle) = (context.migration_export_pool.clone(), Handle::current());
     context.runtime.tasks.spawn(TaskKind::Request, async move {
         let error_sender = sender.clone();
-        let out = ChunkWriter { sender, reactor, buffer: Vec::with_capacity(CHUNK_BYTES) };
-        let packed = pool.run(move || archive::pack(&root, &tasks, out)).await;
-        drop(hold);
+        let out = ChunkWriter { sender, tokio_handle, buffer: Vec::with_capacity(CHUNK_BYTES) };
+        let packed = pool.run(move || archive::pack(&root, &task_names, out)).await;
+        drop(file_guard);
         let message = match packed {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error_chain(&error),
@@ -434,7 +434,7 @@ pub fn stream_archive(
 /// A blocking writer into the channel. It fails if the receiver stalls.
 struct ChunkWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
-    reactor: Handle,
+    tokio_handle: Handle,
     buffer: Vec<u8>,
 }
 
@@ -454,7 +454,7 @@ impl Write for ChunkWriter {
         let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK_BYTES));
         let sender = &self.sender;
         let send = async move { tokio::time::timeout(QUEUE_TIMEOUT, sender.send(Ok(chunk.into()))).await };
-        match self.reactor.block_on(send) {
+        match self.tokio_handle.block_on(send) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver stopped reading")),
@@ -498,7 +498,7 @@ mod tests {
             server.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\n").await.unwrap();
         };
         let (result, ()) = tokio::join!(send, respond);
-        let pool = Pool::with_threads(1);
+        let pool = BlockingPool::with_threads(1);
         let consumed = consume_body(result.unwrap().into_body(), &pool, |mut reader| {
             let mut text = String::new();
             reader.read_to_string(&mut text).map_err(ArchiveError::Stream)?;

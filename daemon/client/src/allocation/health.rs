@@ -6,7 +6,7 @@
 use nomadd_model::{Duration, TaskStatus, Time, UpdateStrategy};
 
 use crate::allocation::rules::LifecycleRole;
-use crate::allocation::task::{TaskMachine, shift_time};
+use crate::allocation::task::{TaskStateMachine, shift_time};
 
 /// The parameters of a health evaluation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct ChecksHealth {
     /// The last non-empty value of `unhealthy`.
     last_unhealthy: Vec<String>,
     /// When all checks last started to pass.
-    since: Time,
+    last_recovered_at: Time,
 }
 
 impl ChecksHealth {
@@ -49,18 +49,18 @@ impl ChecksHealth {
     pub fn observe(&mut self, unhealthy: Vec<String>, now: Time) {
         let previous = std::mem::replace(&mut self.unhealthy, unhealthy);
         if !previous.is_empty() {
-            (self.last_unhealthy, self.since) = (previous, now);
+            (self.last_unhealthy, self.last_recovered_at) = (previous, now);
         }
     }
 
     /// Since when all checks have passed.
     pub fn passing_since(&self) -> Option<Time> {
-        self.unhealthy.is_empty().then_some(self.since)
+        self.unhealthy.is_empty().then_some(self.last_recovered_at)
     }
 
     /// Shifts the stored time after a step of the wall clock.
     pub fn adjust_for_clock_step(&mut self, step: Duration) {
-        shift_time(&mut self.since, step);
+        shift_time(&mut self.last_recovered_at, step);
     }
 
     /// The message for checks that have not passed for long enough by the deadline.
@@ -88,7 +88,7 @@ pub enum Health {
 }
 
 /// Evaluates the health of an allocation's tasks. A task's `rules` are its settings from the job.
-pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachine>, now: Time) -> Health {
+pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskStateMachine>, now: Time) -> Health {
     let mut since = rules.checks_passing_since;
     for task in tasks {
         let state = task.state();
@@ -111,7 +111,7 @@ pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMac
 }
 
 /// Why a task makes its allocation unhealthy, in Nomad's words; `None` when it does not.
-pub fn unhealthy_reason(rules: &HealthRules, task: &TaskMachine) -> Option<String> {
+pub fn unhealthy_reason(rules: &HealthRules, task: &TaskStateMachine) -> Option<String> {
     let (state, healthy_deadline) = (task.state(), rules.healthy_deadline);
     match (task.rules().role, state.state) {
         (LifecycleRole::Poststop, _) => None,

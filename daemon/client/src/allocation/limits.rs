@@ -23,15 +23,15 @@ pub fn cpu_shares(resources: &AllocatedTaskResources) -> u64 {
     resources.cpu.cpu_shares.max(0).unsigned_abs()
 }
 
-/// The limits of a task whose allocation has `allocation_shares` in total.
-pub fn task_limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: &Node) -> Limits {
+/// The limits of a task whose allocation has `allocation_cpu_shares` in total.
+pub fn task_limits(resources: &AllocatedTaskResources, allocation_cpu_shares: u64, node: &Node) -> Limits {
     let bytes = |megabytes: i64| u64::try_from(megabytes).ok().filter(|mb| *mb > 0).map(|mb| mb << 20);
     let AllocatedTaskResources { cpu, memory, devices: _, networks: _ } = resources;
     Limits {
         memory_bytes: bytes(memory.memory_mb),
         memory_max_bytes: if memory.memory_max_mb < 0 { Some(0) } else { bytes(memory.memory_max_mb) },
         cpu_shares: cpu_shares(resources),
-        allocation_shares,
+        allocation_cpu_shares,
         cores: Some(core_list(&cpu.reserved_cores)).filter(|cores| !cores.is_empty()),
         core_mhz: core_mhz(node),
         // The driver's configuration sets the other limits.

@@ -30,7 +30,7 @@ const CONTAINER_DRIVERS: [&str; 3] = nomadd_driver::docker::DRIVER_NAMES;
 /// The length of an allocation ID as text.
 const ID_LENGTH: usize = 36;
 /// The name of the host network whose addresses a port gets when the job names none.
-const DEFAULT_ALIAS: &str = "default";
+const DEFAULT_HOST_NETWORK: &str = "default";
 
 /// The network of a group that has to be set up, or for which files have to be written.
 pub fn group_network(group: &TaskGroup) -> Option<&NetworkResource> {
@@ -53,13 +53,13 @@ fn build_request(context: &Context, assigned: &AssignedAllocation, environment: 
         name => name,
     };
     let id = allocation.id.to_string();
-    let arguments = cni_arguments(context, job, group, network, environment, &id);
+    let cni_args = cni_arguments(context, job, group, network, environment, &id);
     Some(Request {
         ports: port_mappings(&current_resources(context, assigned), context.config.network.port_bind_scope),
         dns: network.dns.as_ref().map(|dns| interpolate_dns(dns, environment)),
         id,
         mode,
-        arguments,
+        cni_args,
         hostname,
     })
 }
@@ -71,14 +71,14 @@ fn cni_arguments(
     group: &TaskGroup,
     network: &NetworkResource,
     environment: &Environment,
-    id: &str,
+    alloc_id: &str,
 ) -> String {
     let job_arguments = network.cni.as_ref().and_then(|cni| cni.args.clone()).unwrap_or_default();
     let job_arguments: Vec<_> =
         job_arguments.iter().map(|(name, value)| (name.clone(), environment.interpolate(value))).collect();
     let agent_arguments = [
         ("IgnoreUnknown", "true"),
-        ("NOMAD_ALLOC_ID", id),
+        ("NOMAD_ALLOC_ID", alloc_id),
         ("NOMAD_GROUP_NAME", &group.name),
         ("NOMAD_JOB_ID", &job.id),
         ("NOMAD_NAMESPACE", &job.namespace),
@@ -109,7 +109,7 @@ fn port_mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope)
     let networks = &resources.shared.networks;
     let has_host_network = |label: &str| {
         let mut ports = networks.iter().flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
-        ports.any(|port| port.label == label && !matches!(port.host_network.as_str(), "" | DEFAULT_ALIAS))
+        ports.any(|port| port.label == label && !matches!(port.host_network.as_str(), "" | DEFAULT_HOST_NETWORK))
     };
     let mut mappings = Vec::new();
     for port in &resources.shared.ports {
@@ -182,7 +182,7 @@ async fn attach(
     let resources = current_resources(context, assigned);
     release_agent_ports(context, &resources).await;
     let (probed_resources, pool) = match scope {
-        NetworkScope::Group => (resources, &context.pool),
+        NetworkScope::Group => (resources, &context.file_io_pool),
         NetworkScope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.start_pool),
     };
     if request.mode != Mode::Host {
@@ -236,8 +236,8 @@ async fn remove_leftover_mappings(context: &Context, ports: &[PortMapping]) -> R
 }
 
 /// The ID of the allocation that owns a network. The ID of a container's own network has a suffix.
-pub fn allocation_id_of(id: &str) -> &str {
-    id.get(..ID_LENGTH).unwrap_or(id)
+pub fn allocation_id_of(network_id: &str) -> &str {
+    network_id.get(..ID_LENGTH).unwrap_or(network_id)
 }
 
 /// Tears down the networks of an allocation and its tasks. Failures are retried in the background, because leftover
@@ -246,8 +246,8 @@ pub async fn tear_down(context: &Arc<Context>, allocation: &str) {
     for id in context.networks.ids_with_prefix(allocation) {
         if let Err(reason) = context.networks.detach(&id).await {
             tracing::error!(id, reason, "cannot tear down an allocation's network; retrying");
-            let sweep_context = Arc::clone(context);
-            let retry = async move { sweep_context.networks.remove_unused(vec![id]).await };
+            let retry_context = Arc::clone(context);
+            let retry = async move { retry_context.networks.remove_unused(vec![id]).await };
             context.runtime.tasks.spawn(TaskKind::Background, retry);
         }
     }
@@ -365,10 +365,10 @@ fn with_mapped_ports(resources: &AllocatedResources, ports: &[PortMapping]) -> R
 
 /// The network as drivers see it.
 pub fn to_task_network(attachment: &Attachment) -> TaskNetwork {
-    let Attachment { namespace, hostname, files, interface: _, address, address6, dns: _ } = attachment;
+    let Attachment { namespace, hostname, file_mounts, interface: _, address, address6, dns: _ } = attachment;
     let hostname = hostname.clone().filter(|_| namespace.is_some());
     let address = if address.is_empty() { address6 } else { address }.clone();
-    TaskNetwork { namespace: namespace.clone(), address, hostname, files: files.clone() }
+    TaskNetwork { namespace: namespace.clone(), address, hostname, files: file_mounts.clone() }
 }
 
 /// The network status that is reported to the servers.
@@ -386,12 +386,17 @@ pub fn to_network_status(attachment: &Attachment) -> Option<AllocNetworkStatus> 
 const UDP_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// An error message if a process outside the allocation holds one of its ports. Blocks briefly if a UDP port is taken.
-pub fn port_conflict(resources: &AllocatedResources, id: &str, node: &Node, protocols: &[Protocol]) -> Option<String> {
-    let found = find_port_holder(resources, id, protocols)?;
+pub fn port_conflict(
+    resources: &AllocatedResources,
+    alloc_id: &str,
+    node: &Node,
+    protocols: &[Protocol],
+) -> Option<String> {
+    let found = find_port_holder(resources, alloc_id, protocols)?;
     let (label, ip, number, holder) = match found {
         (.., PortOwner { protocol: Protocol::Udp, .. }) => {
             std::thread::sleep(UDP_RECHECK_DELAY);
-            find_port_holder(resources, id, protocols)?
+            find_port_holder(resources, alloc_id, protocols)?
         }
         found => found,
     };
@@ -403,17 +408,17 @@ pub fn port_conflict(resources: &AllocatedResources, id: &str, node: &Node, prot
 }
 
 /// A warning if a port is held for UDP only. In the host's network this does not prevent the start, since TCP is free.
-pub fn udp_port_conflict(resources: &AllocatedResources, id: &str) -> Option<String> {
-    find_port_holder(resources, id, &[Protocol::Udp])?;
+pub fn udp_port_conflict(resources: &AllocatedResources, alloc_id: &str) -> Option<String> {
+    find_port_holder(resources, alloc_id, &[Protocol::Udp])?;
     std::thread::sleep(UDP_RECHECK_DELAY);
-    let (label, _, number, holder) = find_port_holder(resources, id, &[Protocol::Udp])?;
+    let (label, _, number, holder) = find_port_holder(resources, alloc_id, &[Protocol::Udp])?;
     Some(format!("port {number} (label {label:?}) is available for TCP only: {holder}"))
 }
 
 /// The first port that another process holds: label, address, number and holder.
 fn find_port_holder(
     resources: &AllocatedResources,
-    id: &str,
+    alloc_id: &str,
     protocols: &[Protocol],
 ) -> Option<(String, IpAddr, u16, PortOwner)> {
     let shared = resources.shared.networks.iter();
@@ -431,7 +436,8 @@ fn find_port_holder(
         let ip: IpAddr = allocated.map_or(ip, |allocated| &allocated.host_ip).parse().ok()?;
         let number = u16::try_from(port.value).ok()?;
         let is_this_allocation = |holder: &PortOwner| {
-            holder.alloc_id == id || holder.process.as_ref().is_some_and(|(pid, _)| cgroup::is_in_allocation(*pid, id))
+            holder.alloc_id == alloc_id
+                || holder.process.as_ref().is_some_and(|(pid, _)| cgroup::is_in_allocation(*pid, alloc_id))
         };
         let holder = listeners.find_owner(ip, number).filter(|holder| !is_this_allocation(holder))?;
         Some((port.label.to_string(), ip, number, holder))

@@ -16,9 +16,9 @@ pub enum OnSuccess {
 
 impl OnSuccess {
     /// The behaviour for a job type and lifecycle block.
-    pub fn for_task(kind: JobType, lifecycle: Option<&TaskLifecycle>) -> Self {
+    pub fn for_task(job_type: JobType, lifecycle: Option<&TaskLifecycle>) -> Self {
         let restarts = match lifecycle {
-            None => !kind.is_batch(),
+            None => !job_type.is_batch(),
             Some(lifecycle) => lifecycle.hook != "poststop" && lifecycle.sidecar,
         };
         if restarts { Self::Restart } else { Self::Complete }

@@ -93,12 +93,12 @@ impl TaskRules {
     }
 
     /// The rules of a task, with `kill_timeout` capped at `max_kill_timeout`.
-    pub fn new(kind: JobType, group: &TaskGroup, task: &Task, max_kill_timeout: Duration) -> Self {
+    pub fn new(job_type: JobType, group: &TaskGroup, task: &Task, max_kill_timeout: Duration) -> Self {
         Self {
             role: LifecycleRole::for_task(task),
             leader: task.leader,
             restart: task.restart_policy.clone().unwrap_or_else(|| group.restart_policy.clone()),
-            on_success: OnSuccess::for_task(kind, task.lifecycle.as_ref()),
+            on_success: OnSuccess::for_task(job_type, task.lifecycle.as_ref()),
             kill_timeout: task.kill_timeout.min(max_kill_timeout),
             shutdown_delay: task.shutdown_delay,
         }

@@ -34,7 +34,7 @@ use crate::allocation::rules::{GroupRules, HealthPurpose, group_task_rules};
 use crate::allocation::shared::{
     RequestError, RestartRequest, RunnerMessage, SharedAllocState, UpdateKind, is_canary, job_and_group,
 };
-use crate::allocation::state_machine::{AllocationInput, AllocationMachine, StoredRunnerState};
+use crate::allocation::state_machine::{AllocationInput, AllocationStateMachine, StoredRunnerState};
 use crate::allocation::task::{KillMode, TaskInput};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
@@ -76,10 +76,10 @@ pub enum AddError {
 pub struct AllocRunner {
     context: Arc<Context>,
     shared: Arc<SharedAllocState>,
-    state_machine: AllocationMachine,
+    state_machine: AllocationStateMachine,
     assigned: Arc<AssignedAllocation>,
     inbox: mpsc::Receiver<RunnerMessage>,
-    background_tasks: Tasks,
+    async_tasks: Tasks,
     last_reported: Option<AllocationUpdate>,
     last_persisted: Option<StoredRunnerState>,
     /// Whether the last write of the state failed.
@@ -133,27 +133,27 @@ impl AllocRunner {
         let epoch = clock_epoch(&context.runtime.clock);
         let rules = group_task_rules(job, group, context.config.max_kill_timeout);
         let group_rules = group_rules(&assigned);
-        let (machine, last_persisted, host_state) = match origin {
-            RunnerOrigin::New(_) => (AllocationMachine::new(group_rules, rules, now), None, HostState::Up),
-            RunnerOrigin::Restored(progress) => {
-                let machine = AllocationMachine::restore(group_rules, rules, progress.clone(), now);
-                (machine, Some(progress.clone()), HostState::Unconfirmed)
+        let (state_machine, last_persisted, host_state) = match origin {
+            RunnerOrigin::New(_) => (AllocationStateMachine::new(group_rules, rules, now), None, HostState::Up),
+            RunnerOrigin::Restored(stored_state) => {
+                let state_machine = AllocationStateMachine::restore(group_rules, rules, stored_state.clone(), now);
+                (state_machine, Some(stored_state.clone()), HostState::Unconfirmed)
             }
         };
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let directory = AllocationDirectory::new(&context.config.alloc_dir, assigned.allocation.id);
         let assigned = Arc::new(assigned);
         let shared = Arc::new(SharedAllocState::new(directory, Arc::clone(&assigned), sender));
-        let background_tasks = context.runtime.tasks.child();
+        let async_tasks = context.runtime.tasks.child();
         let hooks = Hooks::new(&context, &shared);
         let (last_reported, unconfirmed_inputs, removal) = (None, Vec::new(), Removal::NotRequested);
         let mut runner = Self {
             context,
             shared: Arc::clone(&shared),
-            state_machine: machine,
+            state_machine,
             assigned,
             inbox,
-            background_tasks,
+            async_tasks,
             last_reported,
             last_persisted,
             persist_failed: false,
@@ -200,7 +200,7 @@ impl AllocRunner {
                     self.abandon();
                 }
             }
-            RunnerOrigin::Restored(progress) => {
+            RunnerOrigin::Restored(stored_state) => {
                 if !self.state_machine.is_done() {
                     Box::pin(self.restore_services()).await;
                 }
@@ -208,7 +208,7 @@ impl AllocRunner {
                     // Tasks that are running have to be adopted even in order to stop them.
                     let _cancelled = self.prerun(AllocOrigin::Restored).await;
                 }
-                Box::pin(self.adopt(&progress)).await;
+                Box::pin(self.adopt(&stored_state)).await;
                 self.finish_restoring_services();
                 self.shared.finish_adoption();
                 self.handle_input(AllocationInput::Tick);
@@ -448,18 +448,18 @@ impl AllocRunner {
 
     /// Persists the state if it has changed.
     async fn persist(&mut self) {
-        let progress = self.state_machine.to_stored();
-        if self.last_persisted.as_ref() == Some(&progress) {
+        let stored_state = self.state_machine.to_stored();
+        if self.last_persisted.as_ref() == Some(&stored_state) {
             return;
         }
         let unsaved_assignment = self.last_persisted.is_none().then(|| Arc::clone(&self.assigned));
-        self.last_persisted = Some(progress.clone());
+        self.last_persisted = Some(stored_state.clone());
         let (store, id) = (self.context.store.clone(), self.shared.id);
-        let write = self.context.pool.run(move || {
+        let write = self.context.file_io_pool.run(move || {
             if let Some(assigned) = unsaved_assignment {
                 store.put_assigned(&assigned)?;
             }
-            store.put_progress(id, &progress)
+            store.put_runner_state(id, &stored_state)
         });
         let already_failing = std::mem::take(&mut self.persist_failed);
         if let Ok(Err(error)) = write.await {
@@ -504,7 +504,7 @@ pub async fn remove_allocation(context: &Arc<Context>, shared: &Arc<SharedAllocS
     let _exclusive = shared.lock_files().await;
     let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
     let listing_store = context.store.clone();
-    for task in context.pool.run(move || listing_store.tasks_with_executors(id)).await.unwrap_or_default() {
+    for task in context.file_io_pool.run(move || listing_store.tasks_with_executors(id)).await.unwrap_or_default() {
         let files = context.store.executor_dir(id, &task);
         let assigned = Arc::clone(&shared.lock().assigned);
         driver::destroy_task(context, &assigned, &task).await;

@@ -34,7 +34,7 @@ pub struct SharedAllocState {
     /// The allocation's directory.
     pub directory: AllocationDirectory,
     /// The runner's inbox. It is closed once the allocation is terminal.
-    pub runner: mpsc::Sender<RunnerMessage>,
+    pub runner_inbox: mpsc::Sender<RunnerMessage>,
     view: Mutex<AllocView>,
     hook_data: Mutex<HookData>,
     services: Mutex<ServiceRegistry>,
@@ -207,7 +207,7 @@ impl SharedAllocState {
     pub fn new(
         directory: AllocationDirectory,
         assigned: Arc<AssignedAllocation>,
-        runner: mpsc::Sender<RunnerMessage>,
+        runner_inbox: mpsc::Sender<RunnerMessage>,
     ) -> Self {
         let (client_state, running) = (AllocationUpdate::default(), SmallMap::new());
         let (id, has_directories) = (assigned.allocation.id, directory.shared_dir().is_dir());
@@ -216,7 +216,7 @@ impl SharedAllocState {
         Self {
             id,
             directory,
-            runner,
+            runner_inbox,
             view,
             hook_data: Mutex::default(),
             services: Mutex::default(),
@@ -249,7 +249,7 @@ impl SharedAllocState {
         drop(view);
         // This must not block other allocations. A finished runner needs no message, and one with a full inbox checks
         // the view anyway.
-        drop(self.runner.try_send(RunnerMessage::Assigned(update_kind)));
+        drop(self.runner_inbox.try_send(RunnerMessage::Assigned(update_kind)));
     }
     /// Marks the allocation as stopped, because the servers have deleted it.
     pub fn mark_deleted(&self) {
@@ -345,7 +345,7 @@ impl AllocView {
             && self.running.values().all(|running| running.handle.warnings().borrow().has_stuck_processes)
     }
     /// Whether the allocation runs a CSI plugin and is not stopping.
-    pub fn is_active_plugin(&self) -> bool {
+    pub fn is_active_csi_plugin(&self) -> bool {
         let mut tasks = self.job_and_group().into_iter().flat_map(|(_, group)| &group.tasks);
         !self.assigned.allocation.desired_status.is_terminal() && tasks.any(|task| task.csi_plugin_config.is_some())
     }

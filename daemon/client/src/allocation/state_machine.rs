@@ -18,7 +18,9 @@ use nomadd_model::{
 use self::force_stop::ForceStopState;
 use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
 use crate::allocation::rules::{GroupRules, HealthPurpose, LifecycleRole, TaskRules};
-use crate::allocation::task::{Action, KillMode, Phase, RestartMode, StoredTask, TaskInput, TaskMachine, shift_time};
+use crate::allocation::task::{
+    Action, KillMode, Phase, RestartMode, StoredTask, TaskInput, TaskStateMachine, shift_time,
+};
 
 string_enum! {
     /// Why the tasks of an allocation are being stopped.
@@ -133,12 +135,12 @@ pub struct TaskAction {
 
 /// The state machine of an allocation.
 #[derive(Clone, Debug)]
-pub struct AllocationMachine {
-    group: GroupRules,
-    tasks: BTreeMap<SharedStr, TaskMachine>,
+pub struct AllocationStateMachine {
+    group_rules: GroupRules,
+    tasks: BTreeMap<SharedStr, TaskStateMachine>,
     start_time: Time,
-    cause: StopCause,
-    stage: StopStage,
+    stop_cause: StopCause,
+    stop_stage: StopStage,
     delay_until: Time,
     kill_mode: KillMode,
     health: Option<AllocDeploymentStatus>,
@@ -148,17 +150,17 @@ pub struct AllocationMachine {
     force_stop_state: ForceStopState,
 }
 
-impl AllocationMachine {
+impl AllocationStateMachine {
     /// An allocation that was just received.
-    pub fn new(group: GroupRules, tasks: BTreeMap<SharedStr, TaskRules>, now: Time) -> Self {
-        let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskMachine::new(rules, now))).collect();
-        let (cause, stage, kill_mode) = (StopCause::None, StopStage::None, KillMode::None);
+    pub fn new(group_rules: GroupRules, tasks: BTreeMap<SharedStr, TaskRules>, now: Time) -> Self {
+        let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskStateMachine::new(rules, now))).collect();
+        let (stop_cause, stop_stage, kill_mode) = (StopCause::None, StopStage::None, KillMode::None);
         Self {
-            group,
+            group_rules,
             tasks,
             start_time: now,
-            cause,
-            stage,
+            stop_cause,
+            stop_stage,
             delay_until: Time(0),
             kill_mode,
             health: None,
@@ -170,7 +172,7 @@ impl AllocationMachine {
 
     /// Restores a persisted allocation. A task without persisted state starts as new.
     pub fn restore(
-        group: GroupRules,
+        group_rules: GroupRules,
         rules: BTreeMap<SharedStr, TaskRules>,
         stored: StoredRunnerState,
         now: Time,
@@ -178,31 +180,31 @@ impl AllocationMachine {
         let StoredRunnerState {
             tasks: mut stored_tasks,
             start_time,
-            cause,
-            stage,
+            cause: stop_cause,
+            stage: stop_stage,
             delay_until,
             kill_immediately,
             health,
             suspended,
         } = stored;
         let restored = rules.into_iter().map(|(name, rules)| {
-            let machine = match stored_tasks.remove(&name) {
-                Some(task) => TaskMachine::restore(rules, task),
-                None => TaskMachine::new(rules, now),
+            let task_machine = match stored_tasks.remove(&name) {
+                Some(task) => TaskStateMachine::restore(rules, task),
+                None => TaskStateMachine::new(rules, now),
             };
-            (name, machine)
+            (name, task_machine)
         });
-        let kill_mode = match (stage, kill_immediately) {
+        let kill_mode = match (stop_stage, kill_immediately) {
             (StopStage::None, _) => KillMode::None,
             (_, true) => KillMode::Immediate,
             (_, false) => KillMode::Delayed,
         };
         Self {
-            group,
+            group_rules,
             tasks: restored.collect(),
             start_time,
-            cause,
-            stage,
+            stop_cause,
+            stop_stage,
             delay_until,
             kill_mode,
             health,
@@ -215,11 +217,11 @@ impl AllocationMachine {
     /// The state to persist.
     pub fn to_stored(&self) -> StoredRunnerState {
         let Self {
-            group: _,
+            group_rules: _,
             tasks,
             start_time,
-            cause,
-            stage,
+            stop_cause,
+            stop_stage,
             delay_until,
             kill_mode,
             health,
@@ -230,8 +232,8 @@ impl AllocationMachine {
         StoredRunnerState {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
             start_time: *start_time,
-            cause: *cause,
-            stage: *stage,
+            cause: *stop_cause,
+            stage: *stop_stage,
             delay_until: *delay_until,
             kill_immediately: *kill_mode == KillMode::Immediate,
             health: health.clone(),
@@ -241,7 +243,7 @@ impl AllocationMachine {
 
     /// Applies the rules of an in-place update, and restarts the health evaluation.
     pub fn replace_rules(&mut self, group: GroupRules, mut rules: BTreeMap<SharedStr, TaskRules>, now: Time) {
-        self.group = group;
+        self.group_rules = group;
         for (name, task) in &mut self.tasks {
             if let Some(rules) = rules.remove(name) {
                 task.set_rules(rules);
@@ -249,7 +251,7 @@ impl AllocationMachine {
         }
         self.health = None;
         // The healthy deadline restarts. `max_run_duration` does not; batch jobs have no health.
-        if self.group.health.is_some() {
+        if self.group_rules.health.is_some() {
             self.start_time = now;
         }
     }
@@ -257,7 +259,7 @@ impl AllocationMachine {
     /// Whether its health is undecided and depends on its checks.
     pub fn waits_for_checks(&self) -> bool {
         let is_undecided = self.health.as_ref().is_none_or(|health| health.healthy.is_none());
-        is_undecided && self.group.health.as_ref().is_some_and(|update| update.health_check == "checks")
+        is_undecided && self.group_rules.health.as_ref().is_some_and(|update| update.health_check == "checks")
     }
 
     /// Sets the services whose checks currently fail. The next input evaluates them.
@@ -266,7 +268,7 @@ impl AllocationMachine {
     }
 
     /// The tasks by name.
-    pub fn tasks(&self) -> &BTreeMap<SharedStr, TaskMachine> {
+    pub fn tasks(&self) -> &BTreeMap<SharedStr, TaskStateMachine> {
         &self.tasks
     }
     /// Returns the task events that were recorded since the last call.
@@ -282,11 +284,11 @@ impl AllocationMachine {
     }
     /// Whether every task is dead.
     pub fn is_done(&self) -> bool {
-        self.tasks.values().all(TaskMachine::is_dead)
+        self.tasks.values().all(TaskStateMachine::is_dead)
     }
     /// Whether the stop sequence has begun.
     pub fn is_stopping(&self) -> bool {
-        self.stage != StopStage::None
+        self.stop_stage != StopStage::None
     }
     /// Whether it was stopped by a host shutdown and waits for the servers to confirm it.
     pub fn is_suspended(&self) -> bool {
@@ -307,14 +309,14 @@ impl AllocationMachine {
             |status_filter: TaskStatus| self.tasks.values().any(|task| task.state().state == status_filter);
         if self.suspended {
             (ClientStatus::Pending, "The host was shut down; the tasks restart after it boots")
-        } else if self.cause == StopCause::HostShutdown {
+        } else if self.stop_cause == StopCause::HostShutdown {
             // During a host shutdown the allocation is neither failed nor complete, whatever its tasks do.
             let status = if any_task_is(TaskStatus::Running) { ClientStatus::Running } else { ClientStatus::Pending };
             (status, "The host is shutting down")
-        } else if self.tasks.values().any(TaskMachine::has_failed) {
+        } else if self.tasks.values().any(TaskStateMachine::has_failed) {
             // This precedes the `max_run_duration` case, because only a failed allocation is rescheduled.
             (ClientStatus::Failed, "Failed tasks")
-        } else if self.cause == StopCause::MaxRunExceeded
+        } else if self.stop_cause == StopCause::MaxRunExceeded
             && !any_task_is(TaskStatus::Running)
             && !any_task_is(TaskStatus::Pending)
         {
@@ -333,11 +335,11 @@ impl AllocationMachine {
         if self.suspended {
             return None;
         }
-        let tasks = self.tasks.values().filter_map(TaskMachine::deadline);
-        let delay = (self.stage == StopStage::Delay).then_some(self.delay_until);
+        let tasks = self.tasks.values().filter_map(TaskStateMachine::deadline);
+        let delay = (self.stop_stage == StopStage::Delay).then_some(self.delay_until);
         // `max_run_duration` has no effect while the tasks are already stopping.
-        let outside_stop_sequence = matches!(self.stage, StopStage::None | StopStage::Done);
-        let limit_applies = self.cause != StopCause::MaxRunExceeded && outside_stop_sequence && !self.is_done();
+        let outside_stop_sequence = matches!(self.stop_stage, StopStage::None | StopStage::Done);
+        let limit_applies = self.stop_cause != StopCause::MaxRunExceeded && outside_stop_sequence && !self.is_done();
         let max_run_deadline = self.max_run_time_limit().filter(|_| limit_applies);
         let health = self.evaluate_health(now).map(|(_, health)| match health {
             Health::Undecided { recheck_at } => recheck_at,
@@ -374,9 +376,9 @@ impl AllocationMachine {
             // Its poststop tasks ran at the host shutdown, and nothing has run since.
             AllocationInput::Stop(_) if self.suspended => self.abandon(&SmallMap::default(), now),
             AllocationInput::Stop(mode) => {
-                if self.cause == StopCause::HostShutdown {
+                if self.stop_cause == StopCause::HostShutdown {
                     // It is already stopping, and must not resume after the boot.
-                    self.cause = StopCause::StopRequested;
+                    self.stop_cause = StopCause::StopRequested;
                 }
                 self.begin_stop(StopCause::StopRequested, mode, now);
             }
@@ -387,9 +389,9 @@ impl AllocationMachine {
             AllocationInput::Resume => {
                 (self.suspended, self.start_time, self.delay_until) = (false, now, self.delay_until.min(now));
                 self.tasks.values_mut().for_each(|task| task.resume(now));
-                if self.stage == StopStage::None && self.any_alive(|rules| rules.role == LifecycleRole::Main) {
+                if self.stop_stage == StopStage::None && self.any_alive(|rules| rules.role == LifecycleRole::Main) {
                     // Prestart tasks rerun after a power loss too, because their output may not have reached the disk.
-                    self.tasks.values_mut().for_each(TaskMachine::suspend);
+                    self.tasks.values_mut().for_each(TaskStateMachine::suspend);
                 }
             }
             AllocationInput::Restart(task_name) => {
@@ -425,7 +427,7 @@ impl AllocationMachine {
             AllocationInput::SetupFailed(error) => {
                 if std::mem::take(&mut self.suspended) {
                     // Nothing is running, whatever phase the tasks were in at the power loss.
-                    self.tasks.values_mut().for_each(TaskMachine::suspend);
+                    self.tasks.values_mut().for_each(TaskStateMachine::suspend);
                 }
                 self.tasks.values_mut().for_each(|task| task.fail_setup(&error, now));
             }
@@ -440,7 +442,7 @@ impl AllocationMachine {
         if !self.suspended {
             self.advance_until_stable(now, seed, &mut actions);
         }
-        if self.cause == StopCause::HostShutdown && self.is_done() {
+        if self.stop_cause == StopCause::HostShutdown && self.is_done() {
             self.suspend();
         }
         self.update_health(now);
@@ -470,24 +472,24 @@ impl AllocationMachine {
 
     /// Marks all tasks dead. None of them has a process.
     fn abandon(&mut self, server_states: &SmallMap<SharedStr, TaskState>, now: Time) {
-        (self.suspended, self.cause, self.stage) = (false, StopCause::StopRequested, StopStage::Done);
+        (self.suspended, self.stop_cause, self.stop_stage) = (false, StopCause::StopRequested, StopStage::Done);
         self.tasks.iter_mut().for_each(|(name, task)| task.abandon(server_states.get(name), now));
     }
 
     /// Resets the tasks after a host shutdown, except those that had finished by themselves.
     fn suspend(&mut self) {
-        if !self.tasks.values().any(TaskMachine::is_being_killed) {
+        if !self.tasks.values().any(TaskStateMachine::is_being_killed) {
             // All tasks finished by themselves, so there is nothing to resume.
-            (self.cause, self.stage) = (StopCause::None, StopStage::Done);
+            (self.stop_cause, self.stop_stage) = (StopCause::None, StopStage::Done);
             return;
         }
-        self.tasks.values_mut().for_each(TaskMachine::suspend);
-        (self.cause, self.stage, self.kill_mode, self.delay_until) =
+        self.tasks.values_mut().for_each(TaskStateMachine::suspend);
+        (self.stop_cause, self.stop_stage, self.kill_mode, self.delay_until) =
             (StopCause::None, StopStage::None, KillMode::None, Time(0));
         self.suspended = true;
     }
 
-    fn task_names_where(&self, predicate: impl Fn(&SharedStr, &TaskMachine) -> bool) -> Vec<SharedStr> {
+    fn task_names_where(&self, predicate: impl Fn(&SharedStr, &TaskStateMachine) -> bool) -> Vec<SharedStr> {
         self.tasks.iter().filter(|(name, task)| predicate(name, task)).map(|(name, _)| name.clone()).collect()
     }
 
@@ -511,15 +513,15 @@ impl AllocationMachine {
     /// Applies the rules between tasks until nothing changes any more.
     fn advance_until_stable(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
-            if self.stage == StopStage::None || self.stage == StopStage::Done {
+            if self.stop_stage == StopStage::None || self.stop_stage == StopStage::Done {
                 self.check_stop_conditions(now);
             }
-            let before = (self.stage, self.alive_count());
+            let before = (self.stop_stage, self.alive_count());
             self.advance_stop(now, seed, actions);
             self.advance_restarts(now, seed, actions);
             let started_any = self.start_ready_tasks(now, seed, actions);
             self.stop_overdue_poststop(now, seed, actions);
-            if !started_any && before == (self.stage, self.alive_count()) {
+            if !started_any && before == (self.stop_stage, self.alive_count()) {
                 return;
             }
         }
@@ -532,19 +534,19 @@ impl AllocationMachine {
         self.tasks.values().any(|task| !task.is_dead() && predicate(task.rules()))
     }
     fn max_run_time_limit(&self) -> Option<Time> {
-        self.group.max_run_duration.filter(|max_run| max_run.0 > 0).map(|max_run| self.start_time.plus(max_run))
+        self.group_rules.max_run_duration.filter(|max_run| max_run.0 > 0).map(|max_run| self.start_time.plus(max_run))
     }
 
     fn check_stop_conditions(&mut self, now: Time) {
-        if self.cause != StopCause::MaxRunExceeded
+        if self.stop_cause != StopCause::MaxRunExceeded
             && self.max_run_time_limit().is_some_and(|deadline| deadline <= now)
             && !self.is_done()
         {
-            self.stage = StopStage::None;
+            self.stop_stage = StopStage::None;
             self.begin_stop(StopCause::MaxRunExceeded, KillMode::Delayed, now);
             return;
         }
-        if self.stage == StopStage::Done || !self.any_alive(|rules| rules.role != LifecycleRole::Poststop) {
+        if self.stop_stage == StopStage::Done || !self.any_alive(|rules| rules.role != LifecycleRole::Poststop) {
             return;
         }
         let failed =
@@ -575,14 +577,14 @@ impl AllocationMachine {
         if mode == KillMode::Immediate {
             self.kill_mode = KillMode::Immediate;
         }
-        if self.stage != StopStage::None {
+        if self.stop_stage != StopStage::None {
             return;
         }
-        (self.cause, self.stage) = (cause, StopStage::Delay);
+        (self.stop_cause, self.stop_stage) = (cause, StopStage::Delay);
         if self.kill_mode == KillMode::None {
             self.kill_mode = mode;
         }
-        let delay = self.group.shutdown_delay;
+        let delay = self.group_rules.shutdown_delay;
         self.delay_until = now.plus(delay);
         if delay.0 > 0 {
             let kind =
@@ -595,25 +597,25 @@ impl AllocationMachine {
     /// `max_run_duration`.
     fn advance_stop(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
-            let reason = match self.cause {
+            let reason = match self.stop_cause {
                 StopCause::MaxRunExceeded => MAX_RUN_DURATION_EXCEEDED,
                 StopCause::HostShutdown => "the host is shutting down",
                 _ => "",
             };
-            match self.stage {
+            match self.stop_stage {
                 StopStage::None | StopStage::Done => return,
                 StopStage::Delay => {
                     if self.kill_mode != KillMode::Immediate && now < self.delay_until && self.alive_count() > 0 {
                         return;
                     }
-                    self.stage = StopStage::Leader;
+                    self.stop_stage = StopStage::Leader;
                 }
                 StopStage::Leader => {
                     self.kill_tasks_where(reason, |rules| rules.leader, now, seed, actions);
                     if self.any_alive(|rules| rules.leader) {
                         return;
                     }
-                    self.stage = StopStage::NonSidecars;
+                    self.stop_stage = StopStage::NonSidecars;
                 }
                 StopStage::NonSidecars => {
                     let is_non_sidecar =
@@ -622,16 +624,16 @@ impl AllocationMachine {
                     if self.any_alive(is_non_sidecar) {
                         return;
                     }
-                    self.stage = StopStage::Sidecars;
+                    self.stop_stage = StopStage::Sidecars;
                 }
                 StopStage::Sidecars => {
-                    let max_run_exceeded = self.cause == StopCause::MaxRunExceeded;
+                    let max_run_exceeded = self.stop_cause == StopCause::MaxRunExceeded;
                     let is_remaining = move |rules: &TaskRules| rules.role.is_sidecar() || max_run_exceeded;
                     self.kill_tasks_where(reason, is_remaining, now, seed, actions);
                     if self.any_alive(is_remaining) {
                         return;
                     }
-                    self.stage = StopStage::Done;
+                    self.stop_stage = StopStage::Done;
                 }
             }
         }
@@ -654,19 +656,19 @@ impl AllocationMachine {
     /// Starts every waiting task that the lifecycle allows, and returns whether there was one.
     fn start_ready_tasks(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) -> bool {
         let with_role = |role: LifecycleRole| self.tasks.values().filter(move |task| task.rules().role == role);
-        let prestart_done = with_role(LifecycleRole::Prestart).all(TaskMachine::has_succeeded)
+        let prestart_done = with_role(LifecycleRole::Prestart).all(TaskStateMachine::has_succeeded)
             && with_role(LifecycleRole::PrestartSidecar).all(|task| task.state().state == TaskStatus::Running);
         let main_started = with_role(LifecycleRole::Main).all(|task| task.state().started_at.0 != 0);
         let only_poststop_left = !self.any_alive(|rules| rules.role != LifecycleRole::Poststop);
         // A rerun starts only when all old processes have exited, because a prestart task may change files that a main
         // task still uses.
-        let is_stopping = self.stage != StopStage::None || self.tasks.values().any(TaskMachine::will_rerun);
+        let is_stopping = self.stop_stage != StopStage::None || self.tasks.values().any(TaskStateMachine::will_rerun);
         let ready = self.task_names_where(|_, task| {
             let may_start = match task.rules().role {
                 LifecycleRole::Prestart | LifecycleRole::PrestartSidecar => !is_stopping,
                 LifecycleRole::Main => !is_stopping && prestart_done,
                 LifecycleRole::Poststart | LifecycleRole::PoststartSidecar => !is_stopping && main_started,
-                LifecycleRole::Poststop => only_poststop_left && self.cause != StopCause::MaxRunExceeded,
+                LifecycleRole::Poststop => only_poststop_left && self.stop_cause != StopCause::MaxRunExceeded,
             };
             may_start && task.phase() == Phase::Waiting
         });
@@ -678,11 +680,11 @@ impl AllocationMachine {
 
     fn evaluate_health(&self, now: Time) -> Option<(HealthRules, Health)> {
         // A host shutdown does not make an allocation unhealthy.
-        let is_host_shutdown = self.suspended || self.cause == StopCause::HostShutdown;
+        let is_host_shutdown = self.suspended || self.stop_cause == StopCause::HostShutdown;
         if is_host_shutdown || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
             return None;
         }
-        let mut rules = HealthRules::from_update(self.group.health.as_ref()?, self.start_time)?;
+        let mut rules = HealthRules::from_update(self.group_rules.health.as_ref()?, self.start_time)?;
         if self.waits_for_checks() {
             rules.checks_passing_since = self.checks.passing_since();
         }
@@ -699,7 +701,10 @@ impl AllocationMachine {
         };
         let canary = self.health.as_ref().is_some_and(|health| health.canary);
         self.health = Some(AllocDeploymentStatus { canary, healthy: Some(healthy), modify_index: 0, timestamp: now });
-        if healthy || self.cause == StopCause::StopRequested || self.group.health_purpose == HealthPurpose::Migration {
+        if healthy
+            || self.stop_cause == StopCause::StopRequested
+            || self.group_rules.health_purpose == HealthPurpose::Migration
+        {
             return;
         }
         let checks_reason = self.checks.unhealthy_reason(&rules, now);

@@ -226,18 +226,18 @@ fn sanitize_event(event: TaskEvent) -> TaskEvent {
 
 /// The state machine of one task.
 #[derive(Clone, Debug)]
-pub struct TaskMachine {
+pub struct TaskStateMachine {
     rules: TaskRules,
     stored: StoredTask,
     new_events: Vec<TaskEvent>,
 }
 
-impl TaskMachine {
+impl TaskStateMachine {
     /// A task that was just received.
     pub fn new(rules: TaskRules, now: Time) -> Self {
-        let mut machine = Self { rules, stored: StoredTask::default(), new_events: Vec::new() };
-        machine.emit_event(TaskEvent::new(Kind::Received, now));
-        machine
+        let mut task_machine = Self { rules, stored: StoredTask::default(), new_events: Vec::new() };
+        task_machine.emit_event(TaskEvent::new(Kind::Received, now));
+        task_machine
     }
     /// Restores a persisted task.
     pub fn restore(rules: TaskRules, mut stored: StoredTask) -> Self {

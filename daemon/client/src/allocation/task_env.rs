@@ -16,29 +16,29 @@ use crate::directory::AllocationDirectory;
 use crate::environment::{Credentials, Environment, EnvironmentInputs};
 
 /// The environment of a task as its process, its driver's configuration and its exec sessions get it.
-pub fn for_task(context: &Context, shared: &SharedAllocState, name: &str) -> Option<Environment> {
-    let credentials = shared.hook_data().credentials.get(name).cloned().unwrap_or_default();
-    let mut environment = with_credentials(context, shared, name, &credentials)?;
-    for variables in shared.hook_data().environment.get(name).into_iter().flat_map(BTreeMap::values) {
+pub fn for_task(context: &Context, shared: &SharedAllocState, task_name: &str) -> Option<Environment> {
+    let credentials = shared.hook_data().credentials.get(task_name).cloned().unwrap_or_default();
+    let mut environment = with_credentials(context, shared, task_name, &credentials)?;
+    for variables in shared.hook_data().environment.get(task_name).into_iter().flat_map(BTreeMap::values) {
         environment.extend(variables);
     }
     Some(environment)
 }
 
 /// The environment of a task from the job and the node alone, without what hooks add.
-pub fn without_hooks(context: &Context, shared: &SharedAllocState, name: &str) -> Option<Environment> {
-    with_credentials(context, shared, name, &Credentials::default())
+pub fn without_hooks(context: &Context, shared: &SharedAllocState, task_name: &str) -> Option<Environment> {
+    with_credentials(context, shared, task_name, &Credentials::default())
 }
 
 fn with_credentials(
     context: &Context,
     shared: &SharedAllocState,
-    name: &str,
+    task_name: &str,
     credentials: &Credentials,
 ) -> Option<Environment> {
     let assigned = shared.assigned();
-    let task = find_task(&assigned, name)?;
-    let task_dirs = shared.directory.task(name);
+    let task = find_task(&assigned, task_name)?;
+    let task_dirs = shared.directory.task(task_name);
     // A task with its own root file system sees its directories at fixed paths.
     let paths = match context.drivers.capabilities(&task.driver).map(|driver| driver.host_paths) {
         Some(Support::Unsupported) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
@@ -63,25 +63,25 @@ pub fn for_group(
 }
 
 /// The user of a task. Variables of hooks are left out, so that rendered data cannot get a user past the denylist.
-pub fn task_user(context: &Context, shared: &SharedAllocState, name: &str) -> Option<String> {
+pub fn task_user(context: &Context, shared: &SharedAllocState, task_name: &str) -> Option<String> {
     let assigned = shared.assigned();
-    let user = find_task(&assigned, name).map(|task| &task.user).filter(|user| !user.is_empty())?;
-    Some(without_hooks(context, shared, name)?.interpolate(user))
+    let user = find_task(&assigned, task_name).map(|task| &task.user).filter(|user| !user.is_empty())?;
+    Some(without_hooks(context, shared, task_name)?.interpolate(user))
 }
 
 /// A command to run inside a task, without a terminal.
 pub fn exec_request(
     context: &Context,
     shared: &SharedAllocState,
-    name: &str,
+    task_name: &str,
     argv: Vec<String>,
 ) -> Option<ExecRequest> {
     Some(ExecRequest {
         argv,
         terminal: None,
-        env: for_task(context, shared, name)?.variables().clone(),
-        working_directory: shared.directory.task(name).root,
-        user: task_user(context, shared, name).filter(|user| !user.is_empty()),
+        env: for_task(context, shared, task_name)?.variables().clone(),
+        working_directory: shared.directory.task(task_name).root,
+        user: task_user(context, shared, task_name).filter(|user| !user.is_empty()),
     })
 }
 
@@ -126,7 +126,7 @@ fn build(
         secrets_dir,
         parent_cgroup: &context.config.cgroup_parent,
         network: network_status.as_ref(),
-        host: &host_env,
+        host_environment: &host_env,
         credentials,
     }))
 }

@@ -27,7 +27,7 @@ use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStar
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DesiredState {
     /// How many starts were requested.
-    pub starts: u64,
+    pub start_requests: u64,
     /// How often the task was restarted.
     pub restarts: u64,
     /// The current start is to be cancelled, or the current process stopped.
@@ -36,7 +36,7 @@ pub struct DesiredState {
     pub stop: Option<(i32, Duration)>,
     /// The task is dead.
     pub dead: bool,
-    updates: u64,
+    update_requests: u64,
     exit_runner: bool,
 }
 
@@ -44,13 +44,13 @@ pub struct DesiredState {
 #[derive(Debug)]
 pub struct TaskControl {
     desired: watch::Sender<DesiredState>,
-    runner: JoinHandle<Option<()>>,
+    join_handle: JoinHandle<Option<()>>,
 }
 
 impl TaskControl {
     /// Spawns the runner of a task, which first supervises the adopted process if there is one.
     pub fn spawn(
-        tasks: &Tasks,
+        async_tasks: &Tasks,
         context: &Arc<Context>,
         shared: &Arc<SharedAllocState>,
         name: &SharedStr,
@@ -66,7 +66,7 @@ impl TaskControl {
             handled_starts: 0,
             handled_updates: 0,
         };
-        Self { desired, runner: tasks.spawn(TaskKind::TaskRunner, runner.run(adopted)) }
+        Self { desired, join_handle: async_tasks.spawn(TaskKind::TaskRunner, runner.run(adopted)) }
     }
 
     /// Changes the desired state atomically.
@@ -85,13 +85,13 @@ impl TaskControl {
 
     /// Schedules the `update` hooks.
     pub fn update(&self) {
-        self.modify_desired(|desired| desired.updates += 1);
+        self.modify_desired(|desired| desired.update_requests += 1);
     }
 
     /// Stops the runner, and waits for its `stop` hooks.
     pub async fn shut_down(self) {
         self.modify_desired(|desired| desired.exit_runner = true);
-        drop(self.runner.await);
+        drop(self.join_handle.await);
     }
 }
 
@@ -115,16 +115,17 @@ struct TaskRunner {
 
 impl TaskRunner {
     async fn run(mut self, adopted: Option<Handle>) {
-        let mut running = adopted.map(|process| (process, TaskOrigin::Adopted));
+        let mut running = adopted.map(|process| (process, TaskOrigin::AlreadyRunning));
         loop {
             if let Some((process, origin)) = running.take() {
                 self.supervise(&process, origin).await;
             }
             let (starts, has_hooks) = (self.handled_starts, !self.hooks.is_empty());
-            let needs_action =
-                |desired: &DesiredState| desired.exit_runner || desired.starts != starts || desired.dead && has_hooks;
+            let needs_action = |desired: &DesiredState| {
+                desired.exit_runner || desired.start_requests != starts || desired.dead && has_hooks
+            };
             let desired = wait_for(&mut self.desired, needs_action).await;
-            if desired.starts != starts && !desired.exit_runner {
+            if desired.start_requests != starts && !desired.exit_runner {
                 // The future is boxed so that a running task does not hold the memory of its start.
                 running = Box::pin(self.start(desired)).await.map(|process| (process, TaskOrigin::Start));
                 continue;
@@ -150,7 +151,7 @@ impl TaskRunner {
 
     /// Starts the task, and reports the outcome.
     async fn start(&mut self, desired: DesiredState) -> Option<Handle> {
-        (self.handled_starts, self.handled_updates) = (desired.starts, desired.updates);
+        (self.handled_starts, self.handled_updates) = (desired.start_requests, desired.update_requests);
         let attempt = Attempt { restarts: desired.restarts, resumed_from: None };
         let started = match self.prestart(TaskOrigin::Start).await {
             Ok(start) => {
@@ -168,7 +169,7 @@ impl TaskRunner {
             Err(StartError::Failed(failure)) => (RunnerMessage::StartFailed(name, failure), None),
             Err(StartError::Cancelled) => (RunnerMessage::StartCancelled(name), None),
         };
-        drop(self.shared.runner.send(message).await);
+        drop(self.shared.runner_inbox.send(message).await);
         process
     }
 
@@ -187,7 +188,7 @@ impl TaskRunner {
             match (outcome, origin) {
                 (Ok(()), _) => {}
                 (Err(failure), TaskOrigin::Start) => return Err(StartError::Failed(failure)),
-                (Err(failure), TaskOrigin::Adopted) => {
+                (Err(failure), TaskOrigin::AlreadyRunning) => {
                     task.emit(TaskEventKind::HookFailed, format!("{}: {}", hook.name(), failure.message)).await;
                 }
             }
@@ -199,7 +200,7 @@ impl TaskRunner {
     async fn supervise(&mut self, process: &Handle, origin: TaskOrigin) {
         self.build_hooks();
         let (context, shared, name) = (Arc::clone(&self.context), Arc::clone(&self.shared), self.name.clone());
-        let emit = |event| drop(shared.runner.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
+        let emit = |event| drop(shared.runner_inbox.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
         let mut exit = tokio::select! {
             exit = driver::wait_exit(&context, &shared, &name, process, &emit) => exit,
             () = self.follow_desired_state(process, origin) => return,
@@ -209,14 +210,14 @@ impl TaskRunner {
         }
         driver::explain_exit(&context, &shared.directory, &mut exit).await;
         driver::destroy_task(&context, &shared.assigned(), &name).await;
-        drop(shared.runner.send(RunnerMessage::TaskExited(name, exit)).await);
+        drop(shared.runner_inbox.send(RunnerMessage::TaskExited(name, exit)).await);
     }
 
     /// Runs the hooks of a running process, and stops it on request. Returns only when the runner is to exit.
     async fn follow_desired_state(&mut self, process: &Handle, origin: TaskOrigin) {
         let run_poststart = match origin {
             TaskOrigin::Start => !self.desired.borrow().killing,
-            TaskOrigin::Adopted => Box::pin(self.prestart(origin)).await.is_ok(),
+            TaskOrigin::AlreadyRunning => Box::pin(self.prestart(origin)).await.is_ok(),
         };
         if run_poststart {
             for (hook, task) in &mut self.hooks {
@@ -226,12 +227,12 @@ impl TaskRunner {
         loop {
             let updates = self.handled_updates;
             let needs_action =
-                |desired: &DesiredState| desired.killing || desired.exit_runner || desired.updates != updates;
+                |desired: &DesiredState| desired.killing || desired.exit_runner || desired.update_requests != updates;
             let desired = wait_for(&mut self.desired, needs_action).await;
             if desired.killing || desired.exit_runner {
                 break;
             }
-            self.handled_updates = desired.updates;
+            self.handled_updates = desired.update_requests;
             for (hook, task) in &mut self.hooks {
                 hook.update(task).await;
             }
@@ -241,7 +242,7 @@ impl TaskRunner {
         }
         let desired = wait_for(&mut self.desired, |desired| desired.stop.is_some() || desired.exit_runner).await;
         if let Some((signal, timeout)) = desired.stop {
-            let (runner, name) = (&self.shared.runner, &self.name);
+            let (runner, name) = (&self.shared.runner_inbox, &self.name);
             let emit = |event| drop(runner.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
             Box::pin(process::stop(process, signal, timeout, emit)).await;
         }

@@ -16,7 +16,7 @@ use tokio_util::either::Either;
 use crate::checks::spec::{Endpoint, Tls};
 
 /// The CAs of the host, read at the first check that verifies a certificate.
-static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+static ROOT_CERTIFICATES: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(roots)
@@ -75,7 +75,7 @@ fn client_config(tls: &Tls, protocol: &[u8]) -> Result<ClientConfig, rustls::Err
     let builder = if tls.skip_verify {
         builder.dangerous().with_custom_certificate_verifier(Arc::new(SkipVerification(provider)))
     } else {
-        builder.with_root_certificates(Arc::clone(&ROOTS))
+        builder.with_root_certificates(Arc::clone(&ROOT_CERTIFICATES))
     };
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];

@@ -8,7 +8,7 @@ use nomadd_model::CheckState;
 use prost::Message;
 
 use crate::checks::connect::{self, ProbeError};
-use crate::checks::spec::{CheckResult, Endpoint, MAX_OUTPUT, Tls};
+use crate::checks::spec::{CheckResult, Endpoint, MAX_OUTPUT_BYTES, Tls};
 
 /// The length of a gRPC message's prefix: a compression flag and the message length.
 const PREFIX_LENGTH: usize = 5;
@@ -46,7 +46,7 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&Tls>, service: &str) -> Res
                 Ok(chunk) => data.extend(chunk),
                 Err(frame) => trailers.extend(frame.into_trailers().unwrap_or_default()),
             }
-            if data.len() > MAX_OUTPUT {
+            if data.len() > MAX_OUTPUT_BYTES {
                 return Ok(failure("the response is too long for a HealthCheckResponse".to_owned()));
             }
         }

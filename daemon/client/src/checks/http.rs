@@ -8,18 +8,18 @@ use nomadd_http1::{Options, ResponseBody};
 use nomadd_model::{CheckState, Provider};
 
 use crate::checks::connect::{self, ProbeError};
-use crate::checks::spec::{CheckResult, Endpoint, HttpProbe, MAX_OUTPUT};
+use crate::checks::spec::{CheckResult, Endpoint, HttpProbe, MAX_OUTPUT_BYTES};
 
 const MAX_REDIRECTS: usize = 10;
 /// Bounds the headers of a response, and what is buffered of its body.
-const MAX_BUFFER: usize = 64 << 10;
+const MAX_BUFFER_BYTES: usize = 64 << 10;
 
 /// Sends the request, and evaluates the final response by the rules of the service's `provider`, Nomad or Consul.
 pub async fn probe(initial: &HttpProbe, provider: Provider) -> Result<CheckResult, ProbeError> {
     let mut redirected = None;
     for _ in 0..=MAX_REDIRECTS {
         let probe = redirected.as_ref().unwrap_or(initial);
-        let response = exchange(probe).await?;
+        let response = send_request(probe).await?;
         let status = response.status();
         match response.headers().get(header::LOCATION).filter(|_| status.is_redirection()) {
             Some(location) => redirected = Some(follow_redirect(probe, status, location)?),
@@ -44,10 +44,10 @@ fn evaluate_response(status: StatusCode, body: &[u8], provider: Provider) -> Che
     CheckResult { status_code: status.as_u16(), ..CheckResult::new(state, &output) }
 }
 
-async fn exchange(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
+async fn send_request(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
     let request = build_request(probe)?;
     let stream = connect::stream(&probe.endpoint, probe.https.then_some(&probe.tls), b"http/1.1").await?;
-    let options = Options { max_buffer: Some(MAX_BUFFER), ..Options::default() };
+    let options = Options { max_buffer: Some(MAX_BUFFER_BYTES), ..Options::default() };
     let (head, body) = nomadd_http1::send(stream, request, options).await?.into_parts();
     Ok(Response::from_parts(head, read_body_prefix(body).await))
 }
@@ -55,11 +55,11 @@ async fn exchange(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
 /// Reads the start of the body. The status decides the check, so a read error only truncates the output.
 async fn read_body_prefix(mut body: ResponseBody) -> Vec<u8> {
     let mut prefix = Vec::new();
-    while prefix.len() < MAX_OUTPUT
+    while prefix.len() < MAX_OUTPUT_BYTES
         && let Some(Ok(frame)) = body.frame().await
     {
         let data = frame.into_data().unwrap_or_default();
-        prefix.extend_from_slice(&data[..data.len().min(MAX_OUTPUT - prefix.len())]);
+        prefix.extend_from_slice(&data[..data.len().min(MAX_OUTPUT_BYTES - prefix.len())]);
     }
     prefix
 }
@@ -201,7 +201,7 @@ mod tests {
     async fn endless_body_is_truncated_and_redirect_loop_fails() {
         let port = serve(None).await;
         let flooded = probe(&http_get_probe(port, "/flood"), Provider::Nomad).await.unwrap();
-        assert_eq!((flooded.status_code, flooded.output.len()), (500, MAX_OUTPUT));
+        assert_eq!((flooded.status_code, flooded.output.len()), (500, MAX_OUTPUT_BYTES));
         assert!(matches!(probe(&http_get_probe(port, "/loop"), Provider::Nomad).await, Err(ProbeError::Redirect(_))));
     }
 

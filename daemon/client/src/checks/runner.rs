@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::checks::connect::{self, ProbeError};
 use crate::checks::spec::{CheckResult, CheckSpec, Probe};
-use crate::checks::tracker::{RestartWatch, Streak};
+use crate::checks::tracker::{CheckRestartTracker, ConsecutiveResults};
 use crate::checks::{grpc, http};
 use crate::hooks::handle::{AllocHandle, RestartKind, TaskHandle};
 use crate::services::spec::ServiceOwner;
@@ -20,8 +20,8 @@ const MAX_FIRST_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs a check until the future is dropped. `owner` is the task that declares the service, or `None` for the group.
 pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) {
-    let (registered_at, mut streak) = (Instant::now(), Streak::default());
-    let mut restart_watch = spec.restart.map(|rule| RestartWatch::new(rule, spec.interval));
+    let (registered_at, mut consecutive_results) = (Instant::now(), ConsecutiveResults::default());
+    let mut restart_tracker = spec.restart.map(|rule| CheckRestartTracker::new(rule, spec.interval));
     // The jitter keeps the checks of a restored node from all running at the same moment.
     let max_delay = (spec.interval / 2).min(MAX_FIRST_DELAY);
     sleep(max_delay / 2 + alloc.runtime().random.jitter(max_delay / 2)).await;
@@ -29,7 +29,7 @@ pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) 
         // The futures are boxed so that a check holds no buffers between its runs.
         let result = Box::pin(probe(&alloc, &spec)).await;
         let (changed, state, may_restart) = {
-            let (state, mut services) = (streak.observe(result.state, spec.thresholds), alloc.services());
+            let (state, mut services) = (consecutive_results.observe(result.state, spec.thresholds), alloc.services());
             let changed = services.record(&spec.id, state, result, alloc.runtime().clock.now());
             (changed, services.state(&spec.id), services.may_restart(&spec.id))
         };
@@ -37,7 +37,9 @@ pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) 
             alloc.services_changed();
         }
         if may_restart
-            && restart_watch.as_mut().is_some_and(|restart_watch| restart_watch.observe(state, registered_at.elapsed()))
+            && restart_tracker
+                .as_mut()
+                .is_some_and(|restart_tracker| restart_tracker.observe(state, registered_at.elapsed()))
         {
             let reason = format!("healthcheck: check {:?} unhealthy", spec.name);
             match &owner {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nomadd_model::{CheckState, Provider, SharedStr};
 
 /// How many bytes of a check's output are read and kept on the node.
-pub const MAX_OUTPUT: usize = 3 << 10;
+pub const MAX_OUTPUT_BYTES: usize = 3 << 10;
 
 /// A check that is ready to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct CheckSpec {
     /// How long one run may take.
     pub timeout: Duration,
     /// Its state before the first result; `None` is pending.
-    pub initial: Option<CheckState>,
+    pub initial_state: Option<CheckState>,
     /// How many consecutive results change its state.
     pub thresholds: Thresholds,
     /// Which of its states a deployment accepts.
@@ -133,7 +133,7 @@ pub struct RestartRule {
 pub struct CheckResult {
     /// The state according to this run alone.
     pub state: CheckState,
-    /// At most [`MAX_OUTPUT`] bytes.
+    /// At most [`MAX_OUTPUT_BYTES`] bytes.
     pub output: String,
     /// The HTTP status, or 0.
     pub status_code: u16,
@@ -142,7 +142,7 @@ pub struct CheckResult {
 impl CheckResult {
     /// A result without an HTTP status.
     pub fn new(state: CheckState, output: &str) -> Self {
-        Self { state, output: output[..output.floor_char_boundary(MAX_OUTPUT)].to_owned(), status_code: 0 }
+        Self { state, output: output[..output.floor_char_boundary(MAX_OUTPUT_BYTES)].to_owned(), status_code: 0 }
     }
 }
 

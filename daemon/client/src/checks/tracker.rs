@@ -8,12 +8,12 @@ use crate::checks::spec::{RestartRule, Thresholds};
 
 /// Counts consecutive successes or failures.
 #[derive(Debug, Default)]
-pub struct Streak {
+pub struct ConsecutiveResults {
     successes: u32,
     failures: u32,
 }
 
-impl Streak {
+impl ConsecutiveResults {
     /// The state after a result, or `None` if no threshold is reached and the state stays. A warning counts as a success.
     pub fn observe(&mut self, result: CheckState, thresholds: Thresholds) -> Option<CheckState> {
         if result != CheckState::Critical {
@@ -30,14 +30,14 @@ impl Streak {
 
 /// Decides when a check restarts its task. Times are measured from the registration of the check.
 #[derive(Debug)]
-pub struct RestartWatch {
+pub struct CheckRestartTracker {
     rule: RestartRule,
     unhealthy_limit: Duration,
     grace_until: Duration,
     unhealthy_since: Option<Duration>,
 }
 
-impl RestartWatch {
+impl CheckRestartTracker {
     /// For a check that runs every `interval`.
     pub fn new(rule: RestartRule, interval: Duration) -> Self {
         let unhealthy_limit = interval.saturating_mul(rule.limit.saturating_sub(1));
@@ -71,20 +71,21 @@ mod tests {
 
     #[test]
     fn state_changes_only_at_the_threshold() {
-        let (mut streak, thresholds) = (Streak::default(), Thresholds { passing: 2, warning: 2, critical: 3 });
+        let (mut results_in_a_row, thresholds) =
+            (ConsecutiveResults::default(), Thresholds { passing: 2, warning: 2, critical: 3 });
         let results = [Passing, Passing, Critical, Passing, Critical, Critical, Critical];
-        let states = results.map(|result| streak.observe(result, thresholds));
+        let states = results.map(|result| results_in_a_row.observe(result, thresholds));
         assert_eq!(states, [None, Some(Passing), None, None, None, Some(Warning), Some(Critical)]);
-        assert_eq!(Streak::default().observe(Critical, Thresholds::default()), Some(Critical));
+        assert_eq!(ConsecutiveResults::default().observe(Critical, Thresholds::default()), Some(Critical));
     }
 
     #[test]
     fn restart_requires_consecutive_failures_after_the_grace_period() {
         let rule = RestartRule { limit: 3, grace: Duration::from_secs(15), ignore_warnings: true };
-        let mut watch = RestartWatch::new(rule, Duration::from_secs(10));
+        let mut tracker = CheckRestartTracker::new(rule, Duration::from_secs(10));
         let states = [Critical, Critical, Critical, Warning, Critical, Critical, Critical, Critical];
         let times = (0..).step_by(10).map(Duration::from_secs);
-        let restarts: Vec<_> = times.zip(states).filter(|(now, state)| watch.observe(Some(*state), *now)).collect();
+        let restarts: Vec<_> = times.zip(states).filter(|(now, state)| tracker.observe(Some(*state), *now)).collect();
         assert_eq!(restarts, [(Duration::from_secs(60), Critical)]);
     }
 }

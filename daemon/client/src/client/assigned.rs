@@ -19,13 +19,13 @@ use crate::allocation::shared::{
 use crate::updates::Urgency;
 
 /// How many allocations a subscription lists as known. A request could hold twice as many; the servers resend the rest.
-const MAX_KNOWN: usize = 4096;
+const MAX_KNOWN_ALLOCATIONS: usize = 4096;
 
 impl ClientInner {
     /// The local allocations, which a server need not send if it has the same versions.
     pub fn known_allocations(&self) -> Vec<KnownAllocation> {
         let allocations: Vec<Arc<SharedAllocState>> =
-            self.lock_allocations().values().take(MAX_KNOWN).cloned().collect();
+            self.lock_allocations().values().take(MAX_KNOWN_ALLOCATIONS).cloned().collect();
         let known = allocations.iter().map(|shared| {
             let view = shared.lock();
             KnownAllocation::new(&view.assigned.allocation, view.client_state.client_status)
@@ -47,7 +47,7 @@ impl ClientInner {
     }
 
     /// Applies an assignment message from a server.
-    pub fn apply(self: &Arc<Self>, message: NodeAllocations) {
+    pub fn apply_assignments(self: &Arc<Self>, message: NodeAllocations) {
         let NodeAllocations { index, full, mut changed, removed, jobs, unchanged, cluster_created_at } = message;
         attach_jobs(&jobs, &mut changed);
         changed.extend(unchanged.into_iter().filter_map(|id| self.cached_assignment(id)));
@@ -125,7 +125,7 @@ impl ClientInner {
         // soon as it is terminal.
         let must_wait = || {
             let barrier = self.start_barrier(&assigned);
-            let any_stopping = barrier.stopping.iter().any(|alloc| !alloc.runner.is_closed());
+            let any_stopping = barrier.stopping.iter().any(|alloc| !alloc.runner_inbox.is_closed());
             any_stopping || barrier.disk_source.is_some() || barrier.remote_predecessor.is_some()
         };
         if assigned.allocation.desired_status.is_terminal() && !must_wait() {
@@ -154,7 +154,7 @@ impl ClientInner {
         // The directory is missing if a successor has moved it.
         let has_files = predecessor.directory.shared_dir().join("data").is_dir();
         let mut never_started = self.lock_never_started();
-        if has_files && never_started.len() < MAX_KNOWN {
+        if has_files && never_started.len() < MAX_KNOWN_ALLOCATIONS {
             never_started.insert(lost.id, predecessor.id);
         }
     }
@@ -226,13 +226,13 @@ impl ClientInner {
         let Some(shared) = self.lock_allocations().remove(&id) else { return };
         let mut deleted = self.lock_deleted();
         deleted.push(Arc::clone(&shared));
-        deleted.retain(|alloc| !alloc.runner.is_closed());
+        deleted.retain(|alloc| !alloc.runner_inbox.is_closed());
         drop(deleted);
         self.context.updates.forget(id);
         let context = Arc::clone(&self.context);
         // A busy runner must not block the others.
         self.context.runtime.tasks.spawn(TaskKind::Background, async move {
-            if shared.runner.send(RunnerMessage::Remove).await.is_err() {
+            if shared.runner_inbox.send(RunnerMessage::Remove).await.is_err() {
                 runner::remove_allocation(&context, &shared).await;
             }
         });

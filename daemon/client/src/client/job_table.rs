@@ -31,19 +31,23 @@ struct JobTable(BTreeMap<VersionKey, JobVersion>);
 
 struct JobVersion {
     /// The job without task groups.
-    header: Arc<Job>,
-    groups: BTreeMap<SharedStr, Arc<Job>>,
+    without_groups: Arc<Job>,
+    jobs_by_group: BTreeMap<SharedStr, Arc<Job>>,
 }
 
 impl JobTable {
     fn insert(&mut self, mut job: Job) {
         let groups = std::mem::take(&mut job.task_groups);
         let key = (job.namespace.clone(), job.id.clone(), job.create_index, job.version);
-        let version =
-            self.0.entry(key).or_insert_with(|| JobVersion { header: Arc::new(job), groups: BTreeMap::new() });
+        let version = self
+            .0
+            .entry(key)
+            .or_insert_with(|| JobVersion { without_groups: Arc::new(job), jobs_by_group: BTreeMap::new() });
         for group in groups {
             let name = group.name.clone();
-            version.groups.insert(name, Arc::new(Job { task_groups: vec![group], ..Job::clone(&version.header) }));
+            version
+                .jobs_by_group
+                .insert(name, Arc::new(Job { task_groups: vec![group], ..Job::clone(&version.without_groups) }));
         }
     }
 
@@ -52,7 +56,7 @@ impl JobTable {
     fn job_for(&self, allocation: &Allocation) -> Option<Arc<Job>> {
         let Allocation { namespace, job_id, job_create_index, job_version, task_group, .. } = allocation;
         let version = self.0.get(&(namespace.clone(), job_id.clone(), *job_create_index, *job_version))?;
-        Some(Arc::clone(version.groups.get(task_group).unwrap_or(&version.header)))
+        Some(Arc::clone(version.jobs_by_group.get(task_group).unwrap_or(&version.without_groups)))
     }
 }
 

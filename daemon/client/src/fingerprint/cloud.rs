@@ -95,7 +95,7 @@ pub async fn fingerprint(context: Arc<Context>) {
     };
     let found = attributes::from_metadata(cloud, &metadata);
     context.change_node(|node| found.iter().for_each(|(name, value)| set_attribute(node, name, value)));
-    context.metadata.request_registration();
+    context.node_meta.request_registration();
 }
 
 #[cfg(test)]

@@ -50,9 +50,9 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
     set_attribute(node, "cpu.reservablecores", usable.len());
     set_attribute(node, "cpu.totalcompute", total_mhz);
     set_attribute(node, "cpu.usablecompute", total_mhz.saturating_sub(reserved_mhz));
-    let nodes = numa_nodes();
-    set_attribute(node, "numa.node.count", nodes.len().max(1));
-    for (id, cores) in &nodes {
+    let numa_core_lists = numa_nodes();
+    set_attribute(node, "numa.node.count", numa_core_lists.len().max(1));
+    for (id, cores) in &numa_core_lists {
         set_attribute(node, &format!("numa.node{id}.cores"), cores);
     }
     let resources = &mut node.node_resources.cpu;

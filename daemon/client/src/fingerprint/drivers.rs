@@ -5,8 +5,8 @@ use nomadd_model::{DriverInfo, Node, Time};
 
 /// Adds every known driver, and the attribute `driver.<name>` of those that work.
 pub fn fingerprint(node: &mut Node, drivers: &Registry, now: Time) {
-    for (name, report) in drivers.fingerprint() {
-        let Fingerprint { detected, healthy, description, attributes } = report;
+    for (name, driver_fingerprint) in drivers.fingerprint() {
+        let Fingerprint { detected, healthy, description, attributes } = driver_fingerprint;
         if detected && healthy {
             super::set_attribute(node, &format!("driver.{name}"), "1");
             for (attribute, value) in attributes.iter().filter(|(attribute, _)| **attribute != format!("driver.{name}"))

@@ -27,7 +27,7 @@ pub async fn fingerprint(context: Arc<Context>) {
 
 async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
     context: &Context,
-    system: &str,
+    service_name: &str,
     query: impl Fn() -> F,
 ) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&context.runtime.random, 0.25);
@@ -38,7 +38,7 @@ async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
                     attributes.iter().for_each(|(name, value)| set_attribute(node, name, value))
                 });
             }
-            Err(error) if backoff.is_at_min() => tracing::warn!(%error, "{system} does not respond; retrying"),
+            Err(error) if backoff.is_at_min() => tracing::warn!(%error, "{service_name} does not respond; retrying"),
             Err(_) => {}
         }
         backoff.sleep().await;

@@ -75,12 +75,12 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
 pub async fn watch_addresses(context: Arc<Context>, registrations: watch::Sender<u64>) {
     loop {
         let pool_context = Arc::clone(&context);
-        if let Ok(true) = context.pool.run(move || refresh_addresses(&pool_context)).await {
+        if let Ok(true) = context.file_io_pool.run(move || refresh_addresses(&pool_context)).await {
             tracing::info!("the host's addresses have changed");
             // Resetting the count closes the node's RPC streams to the servers first. With another network card, the
             // servers would mistake them for those of a cloned node.
             registrations.send_replace(0);
-            context.metadata.request_registration();
+            context.node_meta.request_registration();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -27,7 +27,7 @@ pub async fn fingerprint(context: Arc<Context>) {
         let detected = plugin_versions(&plugins_to_query(&installed, &previous, &context.node())).await;
         if !detected.is_empty() {
             context.change_node(|node| set_versions(node, &detected));
-            context.metadata.request_registration();
+            context.node_meta.request_registration();
         }
         if missing_bridge_plugins(&context.node()).is_empty() {
             return;

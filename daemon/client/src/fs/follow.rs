@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_model::{Bytes, StreamFrame};
-use nomadd_runtime::Pool;
+use nomadd_runtime::BlockingPool;
 
 use crate::fs::confined::ConfinedRoot;
 use crate::fs::{CHUNK_BYTES, FollowMode, FsError, OffsetOrigin, read_at};
@@ -40,7 +40,7 @@ pub struct FileStream {
     offset: u64,
     follow: FollowMode,
     backoff: PollBackoff,
-    pool: Option<Pool>,
+    thread_pool: Option<BlockingPool>,
     finished: bool,
 }
 
@@ -75,13 +75,13 @@ impl FileStream {
             offset: resolve_offset(origin, offset, size),
             follow: FollowMode::StopAtEnd,
             backoff: PollBackoff::new(),
-            pool: None,
+            thread_pool: None,
             finished: false,
         })
     }
 
-    pub(super) fn with_pool_and_mode(mut self, pool: Pool, follow: FollowMode) -> Self {
-        (self.pool, self.follow) = (Some(pool), follow);
+    pub(super) fn with_pool_and_mode(mut self, pool: BlockingPool, follow: FollowMode) -> Self {
+        (self.thread_pool, self.follow) = (Some(pool), follow);
         self
     }
 
@@ -92,7 +92,7 @@ impl FileStream {
 
     /// The next frame, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
-        let Some(pool) = self.pool.clone().filter(|_| !self.finished) else { return Ok(None) };
+        let Some(pool) = self.thread_pool.clone().filter(|_| !self.finished) else { return Ok(None) };
         loop {
             let bytes = read_at(&pool, &self.file, &self.path, self.offset, CHUNK_BYTES).await?;
             if !bytes.is_empty() {

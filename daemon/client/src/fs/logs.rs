@@ -36,7 +36,7 @@ struct CurrentFile {
     index: u64,
     offset: u64,
     /// A newer file existed before this one's end was reached, so it no longer grows.
-    complete: bool,
+    is_rotated: bool,
 }
 
 /// The files of a stream, looked up in a directory that was resolved beneath the allocation's.
@@ -94,7 +94,7 @@ impl LogStream {
                 self.current = self.open_from(self.next_index).await?;
             }
             if let Some(current) = &mut self.current {
-                let pool = &self.files.pool;
+                let pool = &self.files.read_pool;
                 let bytes = read_at(pool, &current.file, &current.path, current.offset, CHUNK_BYTES).await?;
                 if !bytes.is_empty() {
                     self.backoff.reset();
@@ -106,7 +106,7 @@ impl LogStream {
                         offset: i64::try_from(current.offset).unwrap_or(i64::MAX),
                     }));
                 }
-                if current.complete {
+                if current.is_rotated {
                     (self.next_index, self.start_offset) = (current.index + 1, 0);
                     self.current = None;
                     continue;
@@ -115,7 +115,7 @@ impl LogStream {
                 if let Some(current) = &mut self.current
                     && has_newer
                 {
-                    current.complete = true;
+                    current.is_rotated = true;
                     continue;
                 }
             }
@@ -139,14 +139,14 @@ impl LogStream {
     async fn open_from(&self, min_index: u64) -> Result<Option<CurrentFile>, FsError> {
         let (task, stream, start_offset) = (self.task.clone(), self.stream, self.start_offset);
         let root = self.root.clone();
-        let opened = self.files.pool.run(move || {
+        let opened = self.files.read_pool.run(move || {
             for file in list_log_files(&root, &task, stream)?.iter().filter(|file| file.index >= min_index) {
                 let name = format!("{LOG_DIR}/{}", logs::file_name(&task, stream, file.index));
                 match root.open(&name) {
                     Ok(opened) => {
                         let offset = if file.index == min_index { start_offset } else { 0 };
                         let (file, path, index) = (Arc::new(opened), root.display_path(&name), file.index);
-                        return Ok(Some(CurrentFile { file, path, name, index, offset, complete: false }));
+                        return Ok(Some(CurrentFile { file, path, name, index, offset, is_rotated: false }));
                     }
                     Err(FsError::NotFound { .. }) => {}
                     Err(error) => return Err(error),

@@ -11,7 +11,7 @@ use nomadd_driver::docker::DriverEvent;
 use nomadd_model::{AllocationId, Node, Redacted, SecretMap, SharedStr, Task, TaskEvent, TaskEventKind, detail};
 use nomadd_network::Attachment;
 use nomadd_rpc::{AssignedAllocation, RpcError};
-use nomadd_runtime::{Pool, Runtime, TaskKind};
+use nomadd_runtime::{BlockingPool, Runtime, TaskKind};
 use nomadd_supervisor::exec::{ExecOutput, ExecSession};
 use nomadd_supervisor::{ExecError, Handle};
 use serde::Serialize;
@@ -95,12 +95,12 @@ pub enum ScriptError {
 pub struct AllocHandle {
     context: Arc<Context>,
     shared: Arc<SharedAllocState>,
-    hook: &'static str,
+    hook_name: &'static str,
 }
 
 impl AllocHandle {
-    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<SharedAllocState>, hook: &'static str) -> Self {
-        Self { context: Arc::clone(context), shared: Arc::clone(shared), hook }
+    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<SharedAllocState>, hook_name: &'static str) -> Self {
+        Self { context: Arc::clone(context), shared: Arc::clone(shared), hook_name }
     }
 
     /// The allocation's ID.
@@ -124,8 +124,8 @@ impl AllocHandle {
         &self.context.runtime
     }
     /// Threads for blocking file work.
-    pub fn pool(&self) -> &Pool {
-        &self.context.pool
+    pub fn file_io_pool(&self) -> &BlockingPool {
+        &self.context.file_io_pool
     }
     /// The environment of the group, without task-specific variables.
     pub fn environment(&self) -> Environment {
@@ -178,7 +178,7 @@ impl AllocHandle {
 
     /// Records an event on a task, or on all, without waiting. It is dropped if the runner's inbox is full.
     pub(crate) fn try_emit(&self, task: ServiceOwner, kind: TaskEventKind, message: String) {
-        drop(self.shared.runner.try_send(RunnerMessage::Event(task, self.new_event(kind, message))));
+        drop(self.shared.runner_inbox.try_send(RunnerMessage::Event(task, self.new_event(kind, message))));
     }
     /// The allocation's services and checks, locked.
     pub(crate) fn services(&self) -> MutexGuard<'_, ServiceRegistry> {
@@ -186,7 +186,7 @@ impl AllocHandle {
     }
     /// Wakes the runner to report the services. A runner whose inbox is full is about to do so anyway.
     pub(crate) fn services_changed(&self) {
-        drop(self.shared.runner.try_send(RunnerMessage::ServicesChanged));
+        drop(self.shared.runner_inbox.try_send(RunnerMessage::ServicesChanged));
     }
     /// The addresses and ports of the task `owner`, or of the group if it is `None`.
     pub(crate) fn addresses(&self, owner: &ServiceOwner) -> Addresses {
@@ -210,13 +210,17 @@ impl AllocHandle {
         &self,
         task: Option<SharedStr>,
     ) -> Result<Option<T>, StoreError> {
-        let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook });
-        self.context.pool.run(move || store.hook_state(&key)).await.unwrap_or(Err(StoreError::ShuttingDown))
+        let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook_name });
+        self.context.file_io_pool.run(move || store.hook_state(&key)).await.unwrap_or(Err(StoreError::ShuttingDown))
     }
 
     async fn save<T: Serialize + Send + 'static>(&self, task: Option<SharedStr>, state: T) -> Result<(), StoreError> {
-        let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook });
-        self.context.pool.run(move || store.put_hook_state(&key, &state)).await.unwrap_or(Err(StoreError::ShuttingDown))
+        let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook_name });
+        self.context
+            .file_io_pool
+            .run(move || store.put_hook_state(&key, &state))
+            .await
+            .unwrap_or(Err(StoreError::ShuttingDown))
     }
 
     fn new_event(&self, kind: TaskEventKind, message: String) -> TaskEvent {
@@ -225,7 +229,7 @@ impl AllocHandle {
 
     async fn send(&self, message: RunnerMessage) {
         // The runner is gone only when the allocation is terminal, and then there is nothing left to act on.
-        drop(self.shared.runner.send(message).await);
+        drop(self.shared.runner_inbox.send(message).await);
     }
 }
 
@@ -274,7 +278,7 @@ impl TaskHandle {
     /// after an agent restart.
     pub fn set_environment(&self, variables: BTreeMap<String, String>) {
         let mut data = self.alloc.shared.hook_data();
-        data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook, variables);
+        data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook_name, variables);
     }
     /// Sets a variable that holds a token. The task's `env` may refer to it or override it. It is not persisted.
     pub fn set_credential_variable(&self, name: &str, value: &str) {
@@ -317,7 +321,7 @@ impl TaskHandle {
     }
     /// Records a message of the task's driver. It is dropped if the runner's inbox is full.
     pub fn emit_driver_message(&self, event: DriverEvent) {
-        drop(self.alloc.shared.runner.try_send(RunnerMessage::DriverEvent(self.name.clone(), event)));
+        drop(self.alloc.shared.runner_inbox.try_send(RunnerMessage::DriverEvent(self.name.clone(), event)));
     }
     /// Restarts the task if it is running. Returns without waiting for the restart.
     pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {

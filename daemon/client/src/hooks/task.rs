@@ -33,7 +33,7 @@ pub enum TaskOrigin {
     Start,
     /// The process was started before the agent restarted, and is still running. The hook only restores its own state:
     /// it must not wait for anything, and its error is reported without harm to the task.
-    Adopted,
+    AlreadyRunning,
 }
 
 /// What the `prestart` hooks contribute to one start of a task.
@@ -89,21 +89,21 @@ pub trait TaskHook: Send {
 
 /// The hooks that a task uses, in the order of their `prestart`.
 pub(crate) fn build(context: &Arc<Context>, job: &Job, task: &Task) -> Vec<Box<dyn TaskHook>> {
-    let session =
+    let vault_session =
         task.vault.as_ref().and_then(|block| vault::Session::new(&context.vaults, block, &job.vault_namespace));
     let hooks = [
         Some(task_dir::hook(context)),
         Some(ports::hook(context)),
         Some(validate::hook(context)),
         identity::hook(task),
-        vault::hook(task.vault.as_ref(), session.clone()),
-        secrets::hook(task, &context.catalog, session.clone()),
+        vault::hook(task.vault.as_ref(), vault_session.clone()),
+        secrets::hook(task, &context.catalog, vault_session.clone()),
         dispatch_payload::hook(task),
         volumes::hook(task, &context.storage),
         csi_plugin::hook(task, &context.storage),
         artifacts::hook(context, task),
         task_api::hook(context, task),
-        template::hook(context, task, session),
+        template::hook(context, task, vault_session),
         Some(network::hook(context)),
         Some(services::hook(task)),
         image::hook(context, task),

@@ -15,12 +15,12 @@ use crate::hooks::TaskHandle;
 use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, normalize};
 
 /// The size of the file system of a `private` directory.
-pub(crate) const PRIVATE_MB: i64 = 4;
+pub(crate) const PRIVATE_TMPFS_MB: i64 = 4;
 const AGENT_ONLY: Permissions = Permissions { mode: 0o600, uid: None, gid: None };
 
 /// The task's environment with its directories as the host sees them, to interpolate the paths in its job
 /// specification.
-pub(crate) fn host_environment(task: &TaskHandle) -> Environment {
+pub(crate) fn environment_with_host_paths(task: &TaskHandle) -> Environment {
     let directory = task.directory();
     let host_paths = [
         ("NOMAD_ALLOC_DIR", task.alloc().directory().shared_dir()),
@@ -59,7 +59,12 @@ pub(crate) async fn write(
     let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
     let (output, random) =
         (OutputFile { path, content, permissions, replace }, task.alloc().runtime().random.next_u64());
-    task.alloc().pool().run(move || files::write(&sandbox, &output, random)).await.map_err(shutting_down)?.map(drop)
+    task.alloc()
+        .file_io_pool()
+        .run(move || files::write(&sandbox, &output, random))
+        .await
+        .map_err(shutting_down)?
+        .map(drop)
 }
 
 /// Writes a token that the task can read and the other users of the host cannot.
@@ -84,7 +89,7 @@ pub(crate) async fn user_ids(task: &TaskHandle, user: Option<String>) -> io::Res
     let Some(user) = user.filter(|user| !user.is_empty() && rustix::process::geteuid().is_root()) else {
         return Ok(None);
     };
-    let account = task.alloc().pool().run(move || users::lookup(&user)).await.map_err(shutting_down)?;
+    let account = task.alloc().file_io_pool().run(move || users::lookup(&user)).await.map_err(shutting_down)?;
     account.map(|user| Some((user.uid, user.gid))).map_err(|error| io::Error::other(error.to_string()))
 }
 
@@ -103,7 +108,8 @@ pub(crate) async fn save_private<T: Serialize>(task: &TaskHandle, name: &str, va
 /// Loads what [`save_private`] has saved, if it still exists.
 pub(crate) async fn load_private<T: DeserializeOwned>(task: &TaskHandle, name: &str) -> Option<T> {
     let (sandbox, path) = (task_sandbox(task), private_path(name));
-    let content = task.alloc().pool().run(move || files::read(&sandbox, &path, (PRIVATE_MB as usize) << 20)).await;
+    let content =
+        task.alloc().file_io_pool().run(move || files::read(&sandbox, &path, (PRIVATE_TMPFS_MB as usize) << 20)).await;
     serde_json::from_slice(&content.ok()?.ok()?).ok()
 }
 

@@ -41,9 +41,9 @@ pub async fn sync_loop(inner: Arc<ClientInner>, consul: Consul) {
                 for (AgentService { instance, .. }, error) in rejected {
                     let message = format!("Service {:?} is not registered in Consul: {error}", instance.name.as_str());
                     if previous.get(&instance.id) != Some(&message)
-                        && let Ok(shared) = inner.shared_alloc(instance.alloc_id)
+                        && let Ok(alloc_state) = inner.shared_alloc(instance.alloc_id)
                     {
-                        let alloc = AllocHandle::new(&inner.context, &shared, "consul");
+                        let alloc = AllocHandle::new(&inner.context, &alloc_state, "consul");
                         alloc.try_emit(None, TaskEventKind::HookFailed, message.clone());
                     }
                     rejections.insert(instance.id.clone(), message);
@@ -65,11 +65,11 @@ pub async fn sync_loop(inner: Arc<ClientInner>, consul: Consul) {
 fn desired_services(inner: &ClientInner) -> DesiredServices {
     let mut desired = DesiredServices::default();
     let allocations: Vec<_> = inner.lock_allocations().values().cloned().collect();
-    for shared in allocations {
-        let is_adoption_finished = shared.is_adoption_finished();
-        let registry = shared.services();
+    for alloc_state in allocations {
+        let is_adoption_finished = alloc_state.is_adoption_finished();
+        let registry = alloc_state.services();
         let Some(instances) = registry.instances().filter(|_| is_adoption_finished) else {
-            desired.restoring.insert(shared.id);
+            desired.restoring.insert(alloc_state.id);
             continue;
         };
         let services = registry.specs().zip(instances).filter(|(spec, _)| spec.instance.provider == Provider::Consul);

@@ -37,7 +37,7 @@ pub enum RegistrationOrigin {
     /// This agent started them, and new checks begin in their initial state.
     Started,
     /// They were running before, and checks continue in their saved state.
-    Adopted,
+    AlreadyRunning,
 }
 
 #[derive(Debug)]
@@ -97,14 +97,16 @@ impl ServiceRegistry {
     ) {
         let mut previous = self.take_checks(owner);
         for spec in services.iter().flat_map(|service| &service.checks) {
-            let restored = self.restored.remove(&spec.id).filter(|_| origin == RegistrationOrigin::Adopted);
+            let restored = self.restored.remove(&spec.id).filter(|_| origin == RegistrationOrigin::AlreadyRunning);
             let existing = previous.remove(&spec.id).or(restored.map(|saved| CheckEntry { saved, latest: None }));
-            if existing.is_none() && origin == RegistrationOrigin::Adopted {
+            if existing.is_none() && origin == RegistrationOrigin::AlreadyRunning {
                 // The task was started by a release that ran no checks, and an upgrade must not restart it.
                 self.never_passed.insert(spec.id.clone());
             }
-            let initial =
-                || CheckEntry { saved: SavedCheck { state: spec.initial, output: SharedStr::default() }, latest: None };
+            let initial = || CheckEntry {
+                saved: SavedCheck { state: spec.initial_state, output: SharedStr::default() },
+                latest: None,
+            };
             self.checks.insert(spec.id.clone(), existing.unwrap_or_else(initial));
         }
         self.owners.insert(owner.clone(), OwnerServices { job_version, services });
@@ -251,7 +253,7 @@ mod tests {
             probe: Probe::Tcp(Endpoint { host: "127.0.0.1".into(), port: 1 }),
             interval: Duration::from_secs(1),
             timeout: Duration::from_secs(1),
-            initial: None,
+            initial_state: None,
             thresholds: Thresholds::default(),
             on_update,
             restart: None,
@@ -301,7 +303,7 @@ mod tests {
             let mut registry = ServiceRegistry::default();
             registry.restore(saved, vec![None]);
             assert_eq!(registry.instances(), None);
-            registry.register(&None, 0, service(OnUpdate::RequireHealthy), RegistrationOrigin::Adopted);
+            registry.register(&None, 0, service(OnUpdate::RequireHealthy), RegistrationOrigin::AlreadyRunning);
             registry
         };
         let mut upgraded = adopt(SavedChecks::default());

@@ -183,10 +183,10 @@ impl Workload<'_> {
                 check: name.clone(),
                 problem,
             })?;
-            let identity = [instance.id.as_str(), &name, &check.kind, &check.port_label, &check.path, &check.command];
-            let identity = identity.join("\n");
-            let count = seen.entry(identity.clone()).and_modify(|count| *count += 1).or_insert(1);
-            let id = sha256_hex(&format!("{identity}\n{count}"));
+            let check_key = [instance.id.as_str(), &name, &check.kind, &check.port_label, &check.path, &check.command];
+            let check_key = check_key.join("\n");
+            let count = seen.entry(check_key.clone()).and_modify(|count| *count += 1).or_insert(1);
+            let id = sha256_hex(&format!("{check_key}\n{count}"));
             Ok(self.check_spec(service, check, instance.provider, (id, name), probe))
         };
         service.checks.iter().map(resolve_check).collect()
@@ -208,7 +208,8 @@ impl Workload<'_> {
             critical: count(check.failures_before_critical),
         };
         let restart = check.check_restart.as_ref().filter(|rule| rule.limit > 0);
-        let initial = self.interpolate(&check.initial_status).parse().ok().filter(|_| provider == Provider::Consul);
+        let initial_state =
+            self.interpolate(&check.initial_status).parse().ok().filter(|_| provider == Provider::Consul);
         CheckSpec {
             id,
             name,
@@ -216,7 +217,7 @@ impl Workload<'_> {
             probe,
             interval: check.interval.to_std().max(MIN_PERIOD),
             timeout: check.timeout.to_std().max(MIN_PERIOD),
-            initial,
+            initial_state,
             thresholds: if has_thresholds { thresholds } else { Thresholds::default() },
             on_update: match non_empty_or(&check.on_update, &service.on_update) {
                 "ignore" => OnUpdate::Ignore,

@@ -80,7 +80,7 @@ impl Storage {
         work: impl FnOnce(&Path) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(), StorageError> {
         let work = move || work(&path).map_err(StorageError::io(action, &path));
-        self.runtime.pool.run(work).await.unwrap_or(Err(StorageError::ShuttingDown))
+        self.runtime.blocking_pool.run(work).await.unwrap_or(Err(StorageError::ShuttingDown))
     }
 }
 

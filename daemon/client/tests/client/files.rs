@@ -338,7 +338,7 @@ async fn an_interrupted_migration_is_retried() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let full_response = snapshot_response();
-    server.set_peer_responses(vec![full_response[..full_response.len() / 2].to_vec(), full_response]);
+    server.set_snapshot_responses(vec![full_response[..full_response.len() / 2].to_vec(), full_response]);
     let id = server.assign(successor_of(AllocationId([7; 16])));
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
@@ -351,7 +351,7 @@ async fn migration_skips_a_predecessor_stopped_before_it_got_the_files() {
     let first = server.assign(successor_of(AllocationId([7; 16])));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
-    server.set_peer_responses(vec![snapshot_response()]);
+    server.set_snapshot_responses(vec![snapshot_response()]);
     let second = server.assign(successor_of(first));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
@@ -371,7 +371,7 @@ async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
     // consume one.
     let location = format!("/v1/client/allocation/{predecessor}/snapshot");
     let redirect = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
-    server.set_peer_responses(vec![redirect.clone().into_bytes(), redirect.into_bytes(), snapshot_response()]);
+    server.set_snapshot_responses(vec![redirect.clone().into_bytes(), redirect.into_bytes(), snapshot_response()]);
     let second = server.assign(successor_of(AllocationId([8; 16])));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
@@ -386,7 +386,7 @@ async fn migration_works_when_the_node_was_lost_before_it_received_the_successor
     let not_found =
         |text: &str| format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{text}", text.len()).into_bytes();
     // At first the node is still unreachable.
-    server.set_peer_responses(vec![
+    server.set_snapshot_responses(vec![
         not_found("No path to node: 7"),
         not_found("Unknown allocation"),
         snapshot_response(),
@@ -593,9 +593,9 @@ async fn a_failed_removal_is_retried() {
     let task = script_task("web", "touch local/held; exec sleep 1000");
     let id = server.assign(allocation(JobType::Service, vec![task]));
     server.wait_status(id, ClientStatus::Running).await;
-    let alloc_paths =
+    let data_trash_and_state_dirs =
         ["alloc", "alloc/strays", "client/allocations"].map(|parent| dir.path().join(format!("{parent}/{id}")));
-    let path = alloc_paths[0].join("web/local/held");
+    let path = data_trash_and_state_dirs[0].join("web/local/held");
     wait_until("the task to write its file", || path.exists()).await;
     let immutable_file = fs::File::open(path).unwrap();
     let make_immutable = |flags: IFlags| ioctl_setflags(&immutable_file, flags | IFlags::IMMUTABLE).map(|()| flags);
@@ -604,9 +604,10 @@ async fn a_failed_removal_is_retried() {
         return stop_and_clean_up(&server, id, agent).await;
     };
     server.stop(id);
-    wait_until("the removal attempt", || !alloc_paths[2].exists()).await;
-    assert!(!alloc_paths[0].exists(), "a successor would mistake the remainder for the complete data");
+    wait_until("the removal attempt", || !data_trash_and_state_dirs[2].exists()).await;
+    assert!(!data_trash_and_state_dirs[0].exists(), "a successor would mistake the remainder for the complete data");
     ioctl_setflags(&immutable_file, flags).unwrap();
-    wait_until("the files to be removed", || !alloc_paths.iter().any(|alloc_path| alloc_path.exists())).await;
+    wait_until("the files to be removed", || !data_trash_and_state_dirs.iter().any(|directory| directory.exists()))
+        .await;
     agent.crash().await;
 }

@@ -244,13 +244,13 @@ async fn a_task_whose_start_was_not_persisted_does_not_start_twice() {
     let running =
         |task: &'static str| server.wait(id, task, move |update| update.task_states[task].state == TaskStatus::Running);
     running("init").await;
-    let progress_file = dir.path().join(format!("client/allocations/{id}/progress"));
-    let old_progress = fs::read(&progress_file).unwrap();
+    let state_file = dir.path().join(format!("client/allocations/{id}/progress"));
+    let old_state = fs::read(&state_file).unwrap();
     fs::write(&trigger, "").unwrap();
     let earlier = running("main").await;
     wait_until("the main task to write its line", || fs::read(&runs).is_ok_and(|content| content == b"x\n")).await;
     agent.crash().await;
-    fs::write(&progress_file, old_progress).unwrap();
+    fs::write(&state_file, old_state).unwrap();
     let agent = TestAgent::start(&server, &dir).await;
     server.stop(id);
     let later = server.wait_status(id, ClientStatus::Complete).await;
@@ -378,18 +378,18 @@ async fn a_failed_state_write_is_retried_without_a_further_change() {
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
     server.wait_status(id, ClientStatus::Running).await;
-    let progress_file = dir.path().join(format!("client/allocations/{id}/progress"));
+    let state_file = dir.path().join(format!("client/allocations/{id}/progress"));
     // A directory in its place makes the write fail.
     wait_until("a directory to replace the state file", || {
-        drop(fs::remove_file(&progress_file));
-        fs::create_dir(&progress_file).is_ok()
+        drop(fs::remove_file(&state_file));
+        fs::create_dir(&state_file).is_ok()
     })
     .await;
     agent.client.signal(id, Some("web"), "SIGCONT").await.unwrap();
     // The runner tries to persist the first event before it takes the second request.
     agent.client.signal(id, Some("web"), "SIGCONT").await.unwrap();
-    fs::remove_dir(&progress_file).unwrap();
-    wait_until("the state to be persisted", || progress_file.is_file()).await;
+    fs::remove_dir(&state_file).unwrap();
+    wait_until("the state to be persisted", || state_file.is_file()).await;
     agent.crash().await;
 }
 

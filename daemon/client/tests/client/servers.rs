@@ -65,7 +65,7 @@ async fn unchanged_allocations_are_not_resent_and_keep_running() {
     let update_count = server.updates(status_lost).len();
     server.set_reachable(false);
     server.set_reachable(true);
-    wait_until("the node to list its known allocations", || server.omitted() == [unchanged]).await;
+    wait_until("the node to list its known allocations", || server.allocations_omitted_as_known() == [unchanged]).await;
     wait_until("the lost status to be resent", || server.updates(status_lost).len() > update_count).await;
     // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
@@ -103,7 +103,7 @@ async fn health_is_resent_only_to_servers_that_lost_it() {
     server.set_reachable(false);
     let update_count = server.updates(id).len();
     server.set_reachable(true);
-    wait_until("the node to list its known allocations", || server.omitted() == [id]).await;
+    wait_until("the node to list its known allocations", || server.allocations_omitted_as_known() == [id]).await;
     // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
@@ -188,10 +188,10 @@ async fn an_agents_own_control_stream_does_not_block_its_registration() {
     let agent = TestAgent::start(&server, &dir).await;
     agent.open_control_stream(&server);
     wait_until("the control stream to open", || server.has_control_stream()).await;
-    let registrations_before = server.registrations();
+    let registrations_before = server.registration_count();
     let volume = HostVolume { path: "/".into(), read_only: true };
     agent.client.reload_host_volumes([("root".to_owned(), volume)].into()).await;
-    wait_until("a new registration", || server.registrations() > registrations_before).await;
+    wait_until("a new registration", || server.registration_count() > registrations_before).await;
     wait_until("the control stream to reopen", || server.has_control_stream()).await;
     agent.crash().await;
 }

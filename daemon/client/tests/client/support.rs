@@ -74,7 +74,7 @@ struct FakeServerState {
     omitted: Vec<AllocationId>,
     /// The `NodeControl` subscriptions, on which a server sends requests to the node.
     control_streams: Vec<mpsc::Sender<Vec<u8>>>,
-    registrations: u32,
+    registration_count: u32,
     /// Whether services are dropped, as while some servers still run release 0.1.
     defers_services: bool,
 }
@@ -131,7 +131,7 @@ impl FakeServer {
         self.state.lock().unwrap().allocations.remove(&id);
     }
     /// Sets the responses of other nodes to snapshot requests.
-    pub fn set_peer_responses(&self, responses: Vec<Vec<u8>>) {
+    pub fn set_snapshot_responses(&self, responses: Vec<Vec<u8>>) {
         self.snapshot_responses.send_replace(responses);
     }
     /// Sets whether the allocations of other nodes are still running.
@@ -208,12 +208,12 @@ impl FakeServer {
         self.state.lock().unwrap().has_control_stream()
     }
     /// The allocations omitted at the last subscription, because the node already had them.
-    pub fn omitted(&self) -> Vec<AllocationId> {
+    pub fn allocations_omitted_as_known(&self) -> Vec<AllocationId> {
         self.state.lock().unwrap().omitted.clone()
     }
     /// How often the node was registered.
-    pub fn registrations(&self) -> u32 {
-        self.state.lock().unwrap().registrations
+    pub fn registration_count(&self) -> u32 {
+        self.state.lock().unwrap().registration_count
     }
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
@@ -235,7 +235,7 @@ impl Service for FakeServer {
                 if state.has_control_stream() {
                     return Err(RpcError::Refused("another agent is the node".to_owned()));
                 }
-                state.registrations += 1;
+                state.registration_count += 1;
                 encode(&NodeRegisterResponse { index: 1, heartbeat_ttl, last_sequence: 0 })?
             }
             Method::NodeHeartbeat => encode(&NodeHeartbeatResponse { index: 1, heartbeat_ttl, node_unknown: false })?,
@@ -355,7 +355,7 @@ impl TestAgent {
     pub async fn start_with(server: &Arc<FakeServer>, dir: &TempDir, change: impl FnOnce(&mut ClientConfig)) -> Self {
         let mut config = ClientConfig::dev(dir.path());
         config.cgroup_parent = "nomadd-client-tests.slice".to_owned();
-        config.executor = executor_binary();
+        config.executor_binary = executor_binary();
         change(&mut config);
         let runtime = Runtime::real(2);
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);

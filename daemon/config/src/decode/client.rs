@@ -6,7 +6,7 @@ use super::*;
 
 impl Decoder {
     pub(super) fn client(&mut self, block: Block<'_>, development: bool, interfaces: &Interfaces) -> Client {
-        let enabled = block.flag("enabled", false) || development;
+        let enabled = block.bool_or("enabled", false) || development;
         let join = self.join(block);
         let reserved = block.block("reserved");
         self.check_one_of(block, "preferred_address_family", &["", "ipv4", "ipv6"]);
@@ -23,7 +23,8 @@ impl Decoder {
         for (name, volume) in block.labeled_blocks("host_volume") {
             match volume.path("path").filter(|path| path.is_absolute()) {
                 Some(path) => {
-                    host_volumes.insert(name.clone(), HostVolume { path, read_only: volume.flag("read_only", false) });
+                    host_volumes
+                        .insert(name.clone(), HostVolume { path, read_only: volume.bool_or("read_only", false) });
                 }
                 None => self.error(
                     block.block("host_volume").position(name),
@@ -69,8 +70,8 @@ impl Decoder {
             template: self.template(block.block("template")),
             node_class: block.text_or("node_class", ""),
             node_pool: block.text_or("node_pool", "default"),
-            meta: block.map("meta"),
-            options: block.map("options"),
+            meta: block.string_map("meta"),
+            options: block.string_map("options"),
             network_interface: match block.text("network_interface") {
                 Some(text) if enabled => self.network_interface(block, text, interfaces),
                 text => text.unwrap_or(if development { "lo" } else { "" }).to_owned(),
@@ -107,17 +108,17 @@ impl Decoder {
                 let drain = block.block("drain_on_shutdown");
                 Drain {
                     deadline: drain.duration("deadline", seconds(3600)),
-                    ignore_system_jobs: drain.flag("ignore_system_jobs", false),
-                    force: drain.flag("force", false),
+                    ignore_system_jobs: drain.bool_or("ignore_system_jobs", false),
+                    force: drain.bool_or("force", false),
                 }
             }),
             host_volumes,
-            chroot_env: block.map("chroot_env"),
+            chroot_env: block.string_map("chroot_env"),
             host_networks,
             network: self.client_network(block),
             cgroup_parent: self.cgroup_parent(block),
             supervisor: block.text_or("supervisor", "auto"),
-            journal: block.flag("journal", true),
+            journal: block.bool_or("journal", true),
             node_max_allocs: non_negative(self, block, "node_max_allocs"),
         }
     }
@@ -207,8 +208,8 @@ impl Decoder {
             bridge_name,
             bridge_subnet,
             bridge_subnet6,
-            hairpin: block.flag("bridge_network_hairpin_mode", false),
-            bind_wildcard: block.flag("bind_wildcard_default_host_network", true),
+            hairpin: block.bool_or("bridge_network_hairpin_mode", false),
+            bind_wildcard: block.bool_or("bind_wildcard_default_host_network", true),
         }
     }
 }

@@ -18,7 +18,7 @@ impl Decoder {
         let dns = self.listener(block, "dns_address", default(8600));
         let mut consul_api = self.listener(block, "consul_api_address", default(8500));
         let tls = root.block("tls");
-        if tls.flag("http", false) && tls.flag("verify_https_client", false) {
+        if tls.bool_or("http", false) && tls.bool_or("verify_https_client", false) {
             if consul_api.is_some() && block.entry("consul_api_address").is_some() {
                 let message = "\"consul_api_address\" would serve the catalog without the client certificate that \
                      tls.verify_https_client requires; remove the key or set it to \"off\"";
@@ -29,11 +29,11 @@ impl Decoder {
         Discovery {
             dns,
             consul_api,
-            consul_kv_writes: block.flag("consul_kv_writes", false),
+            consul_kv_writes: block.bool_or("consul_kv_writes", false),
             recursors: block.entry("recursors").map(|_| self.recursors(block)),
             task_dns: (dns.is_some() || external_consul && block.entry("dns_address").is_none())
-                && block.flag("task_dns", true),
-            systemd_resolved: dns.is_some() && block.flag("systemd_resolved", true),
+                && block.bool_or("task_dns", true),
+            systemd_resolved: dns.is_some() && block.bool_or("systemd_resolved", true),
             external_consul,
         }
     }
@@ -73,7 +73,7 @@ impl Decoder {
         let unbounded = (Duration(0), Duration(i64::MAX));
         TemplateSettings {
             function_denylist: denylist.map_or(defaults.function_denylist, |key| block.strings(key)),
-            disable_file_sandbox: block.flag("disable_file_sandbox", false),
+            disable_file_sandbox: block.bool_or("disable_file_sandbox", false),
             wait: self.wait_range(block, "wait", defaults.wait),
             wait_bounds: block.entry("wait_bounds").map(|_| self.wait_range(block, "wait_bounds", unbounded)),
         }

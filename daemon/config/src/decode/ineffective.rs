@@ -34,7 +34,7 @@ impl Decoder {
     pub(super) fn warn_about_ineffective_keys(&mut self, root: Block<'_>, config: &Config) {
         for (path, reason) in ALWAYS_TRUE {
             let (block, key) = root.parent_of(path);
-            if !block.flag(key, true) {
+            if !block.bool_or(key, true) {
                 self.warn(block.position(key), format!("{path:?} = false has no effect: {reason}"));
             }
         }
@@ -64,7 +64,7 @@ impl Decoder {
 
     fn check_dependent_keys(&mut self, root: Block<'_>, config: &Config) {
         let (client, tls, discovery) = (root.block("client"), &config.tls, &config.discovery);
-        let is_true = |key: &str| root.block("discovery").flag(key, false);
+        let is_true = |key: &str| root.block("discovery").bool_or(key, false);
         let rules: [(bool, &[&str], &str); 9] = [
             (
                 config.log.file.is_none(),
@@ -128,7 +128,7 @@ impl Decoder {
 
     fn check_client_options(&mut self, options: Block<'_>) {
         for name in options.keys().filter(|name| !CLIENT_OPTIONS.contains(name)) {
-            let hint = match nomadd_text::nearest(name, CLIENT_OPTIONS) {
+            let hint = match nomadd_text::closest_match(name, CLIENT_OPTIONS) {
                 Some(suggestion) => format!("; did you mean {suggestion:?}?"),
                 None if name.starts_with("docker.") => "; configure the driver in plugin \"docker\"".to_owned(),
                 None => String::new(),

@@ -23,7 +23,7 @@ impl Decoder {
             self.error(block.position("token_max_expiration_ttl"), message);
         }
         Acl {
-            enabled: block.flag("enabled", false),
+            enabled: block.bool_or("enabled", false),
             replication_token: Secret(block.text_or("replication_token", "")),
             token_min_expiration_ttl: min,
             token_max_expiration_ttl: max,
@@ -48,8 +48,8 @@ impl Decoder {
             content_security_policy.insert(name, sources);
         }
         Ui {
-            enabled: block.flag("enabled", true),
-            show_cli_hints: block.flag("show_cli_hints", true),
+            enabled: block.bool_or("enabled", true),
+            show_cli_hints: block.bool_or("show_cli_hints", true),
             label_text: label.text_or("text", ""),
             label_background_color: label.text_or("background_color", ""),
             label_text_color: label.text_or("text_color", ""),
@@ -60,14 +60,14 @@ impl Decoder {
     }
 
     pub(super) fn vault(&mut self, block: Block<'_>) -> Vault {
-        let enabled = block.flag("enabled", false);
+        let enabled = block.bool_or("enabled", false);
         let identity = block.block("default_identity");
         let default_identity = identity.0.map(|_| DefaultIdentity {
             audience: identity.strings("aud"),
             ttl: self.non_negative_duration(identity, "ttl", Duration(0)),
-            env: identity.flag("env", false),
-            file: identity.flag("file", false),
-            extra_claims: identity.map("extra_claims"),
+            env: identity.bool_or("env", false),
+            file: identity.bool_or("file", false),
+            extra_claims: identity.string_map("extra_claims"),
         });
         let default_address = "https://vault.service.consul:8200";
         let address = match enabled {
@@ -80,7 +80,7 @@ impl Decoder {
             namespace: block.text_or("namespace", ""),
             jwt_auth_backend_path: block.text_or("jwt_auth_backend_path", "jwt-nomad").trim_matches('/').to_owned(),
             create_from_role: block.text_or("create_from_role", ""),
-            tls: self.upstream_tls(block, block.flag("tls_skip_verify", false)),
+            tls: self.upstream_tls(block, block.bool_or("tls_skip_verify", false)),
             default_identity,
         }
     }
@@ -100,7 +100,7 @@ impl Decoder {
                 self.error(block.position("address"), message);
                 address
             }
-            None if block.flag("ssl", false) => format!("https://{address}"),
+            None if block.bool_or("ssl", false) => format!("https://{address}"),
             None => format!("http://{address}"),
         };
         Some(Consul {
@@ -108,7 +108,7 @@ impl Decoder {
             token: Secret(block.text_or("token", "")),
             auth: Secret(block.text_or("auth", "")),
             timeout: self.non_negative_duration(block, "timeout", seconds(5)),
-            tls: self.upstream_tls(block, !block.flag("verify_ssl", true)),
+            tls: self.upstream_tls(block, !block.bool_or("verify_ssl", true)),
         })
     }
 
@@ -123,8 +123,8 @@ impl Decoder {
         }
         Artifact {
             s3_timeout: self.non_negative_duration(block, "s3_timeout", seconds(1800)),
-            disable_filesystem_isolation: block.flag("disable_filesystem_isolation", false),
-            disable_artifact_inspection: block.flag("disable_artifact_inspection", false),
+            disable_filesystem_isolation: block.bool_or("disable_filesystem_isolation", false),
+            disable_artifact_inspection: block.bool_or("disable_artifact_inspection", false),
             filesystem_isolation_extra_paths: extra_paths,
             http_read_timeout: self.non_negative_duration(block, "http_read_timeout", seconds(1800)),
             http_max_size: self.size(block, "http_max_size", 100_000_000_000),

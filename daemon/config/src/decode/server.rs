@@ -12,11 +12,11 @@ impl Decoder {
         let scheduler = block.block("default_scheduler_config");
         let preemption = scheduler.block("preemption_config");
         self.check_one_of(scheduler, "scheduler_algorithm", &["binpack", "spread"]);
-        let enabled = block.flag("enabled", false) || development;
+        let enabled = block.bool_or("enabled", false) || development;
         let join = self.join(block);
         // With join addresses and no `bootstrap_expect`, a server waits to join an existing cluster.
-        let default_expect = i64::from(join.start.is_empty() && join.retry.is_empty());
-        let bootstrap_expect = self.integer(block, "bootstrap_expect", default_expect, 0..=15).unsigned_abs();
+        let default_bootstrap_expect = i64::from(join.start.is_empty() && join.retry.is_empty());
+        let bootstrap_expect = self.integer(block, "bootstrap_expect", default_bootstrap_expect, 0..=15).unsigned_abs();
         let max_priority = self.integer(block, "job_max_priority", 100, 100..=32_766);
         let source_size = block.text("job_max_source_size").unwrap_or("1M");
         let job_max_source_size = parse_size(source_size).unwrap_or_else(|| {
@@ -71,16 +71,16 @@ impl Decoder {
             job_tracked_versions: self.integer(block, "job_tracked_versions", 6, 1..=1000).unsigned_abs(),
             scheduler: Scheduler {
                 algorithm: scheduler.text_or("scheduler_algorithm", "binpack").to_ascii_lowercase(),
-                memory_oversubscription: scheduler.flag("memory_oversubscription_enabled", false),
-                reject_job_registration: scheduler.flag("reject_job_registration", false),
-                pause_eval_broker: scheduler.flag("pause_eval_broker", false),
+                memory_oversubscription: scheduler.bool_or("memory_oversubscription_enabled", false),
+                reject_job_registration: scheduler.bool_or("reject_job_registration", false),
+                pause_eval_broker: scheduler.bool_or("pause_eval_broker", false),
                 node_limit: self
                     .integer(scheduler, "node_limit_for_feasibility_checks", 0, 0..=1_000_000)
                     .unsigned_abs(),
-                preempt_batch: preemption.flag("batch_scheduler_enabled", false),
-                preempt_system: preemption.flag("system_scheduler_enabled", true),
-                preempt_service: preemption.flag("service_scheduler_enabled", false),
-                preempt_system_batch: preemption.flag("sysbatch_scheduler_enabled", false),
+                preempt_batch: preemption.bool_or("batch_scheduler_enabled", false),
+                preempt_system: preemption.bool_or("system_scheduler_enabled", true),
+                preempt_service: preemption.bool_or("service_scheduler_enabled", false),
+                preempt_system_batch: preemption.bool_or("sysbatch_scheduler_enabled", false),
             },
         }
     }
@@ -122,7 +122,7 @@ impl Decoder {
 
     pub(super) fn autopilot(&mut self, block: Block<'_>) -> Autopilot {
         Autopilot {
-            cleanup_dead_servers: block.flag("cleanup_dead_servers", true),
+            cleanup_dead_servers: block.bool_or("cleanup_dead_servers", true),
             last_contact_threshold: block.duration("last_contact_threshold", Duration(200_000_000)),
             max_trailing_logs: self.integer(block, "max_trailing_logs", 250, 0..=i64::MAX).unsigned_abs(),
             min_quorum: self.integer(block, "min_quorum", 0, 0..=15).unsigned_abs(),
@@ -143,7 +143,7 @@ impl Decoder {
 
     fn search(&mut self, block: Block<'_>) -> Search {
         Search {
-            fuzzy_enabled: block.flag("fuzzy_enabled", true),
+            fuzzy_enabled: block.bool_or("fuzzy_enabled", true),
             limit_query: self.count_or_default(block, "limit_query", 20) as usize,
             limit_results: self.count_or_default(block, "limit_results", 100) as usize,
             min_term_length: self.count_or_default(block, "min_term_length", 2) as usize,

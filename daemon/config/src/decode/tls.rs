@@ -11,11 +11,11 @@ const MAX_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
 impl Decoder {
     pub(super) fn tls(&mut self, block: Block<'_>) -> Tls {
         let tls = Tls {
-            http: block.flag("http", false),
-            rpc: block.flag("rpc", false),
-            verify_server_hostname: block.flag("verify_server_hostname", false),
-            verify_https_client: block.flag("verify_https_client", false),
-            rpc_upgrade_mode: block.flag("rpc_upgrade_mode", false),
+            http: block.bool_or("http", false),
+            rpc: block.bool_or("rpc", false),
+            verify_server_hostname: block.bool_or("verify_server_hostname", false),
+            verify_https_client: block.bool_or("verify_https_client", false),
+            rpc_upgrade_mode: block.bool_or("rpc_upgrade_mode", false),
             ca_file: block.path("ca_file"),
             cert_file: block.path("cert_file"),
             key_file: block.path("key_file"),

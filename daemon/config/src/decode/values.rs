@@ -36,7 +36,7 @@ const INTERVAL_KEYS: [&str; 6] = [
 ];
 
 /// Durations for which zero has a meaning and a negative value has none.
-const THRESHOLD_KEYS: [&str; 12] = [
+const NON_NEGATIVE_DURATION_KEYS: [&str; 12] = [
     "autopilot.last_contact_threshold",
     "autopilot.server_stabilization_time",
     "client.drain_on_shutdown.deadline",
@@ -113,7 +113,7 @@ impl Decoder {
     fn check_durations(&mut self, root: Block<'_>) {
         let rules = [
             (&INTERVAL_KEYS[..], Duration(1), "must be positive"),
-            (&THRESHOLD_KEYS[..], Duration(0), "must not be negative"),
+            (&NON_NEGATIVE_DURATION_KEYS[..], Duration(0), "must not be negative"),
         ];
         for (paths, min, rule) in rules {
             for path in paths {
@@ -133,9 +133,10 @@ impl Decoder {
         for path in JOIN_KEYS {
             let (block, key) = root.parent_of(path);
             for (index, text) in block.strings(key).iter().enumerate() {
-                let is_lookup = text.starts_with("exec:") || text.starts_with("exec=") || text.contains("provider=");
+                let is_command_or_auto_join =
+                    text.starts_with("exec:") || text.starts_with("exec=") || text.contains("provider=");
                 // The entry is not quoted, because a URL may contain a password.
-                if !is_lookup && !is_host_and_port(text) {
+                if !is_command_or_auto_join && !is_host_and_port(text) {
                     let message = format!(
                         "entry {} of {path:?} can never be reached; each entry must be one HOST or HOST:PORT, without \
                          a scheme or template",
@@ -202,7 +203,7 @@ impl Decoder {
             let path = Path::new(path);
             path.is_absolute() && path.components().all(|part| part != Component::ParentDir)
         };
-        for (source, target) in &client.map("chroot_env") {
+        for (source, target) in &client.string_map("chroot_env") {
             if let Some(path) = [source, target].into_iter().find(|path| !is_valid(path)) {
                 let message = format!("\"client.chroot_env\": {path:?} must be an absolute path without \"..\"");
                 self.error(client.block("chroot_env").position(source), message);

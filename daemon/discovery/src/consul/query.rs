@@ -91,7 +91,7 @@ impl Query {
     }
 
     /// The entries that pass `filter`.
-    pub(super) fn filtered<T: Serialize>(&self, entries: impl Iterator<Item = T>) -> Result<Vec<T>, ApiError> {
+    pub(super) fn apply_filter<T: Serialize>(&self, entries: impl Iterator<Item = T>) -> Result<Vec<T>, ApiError> {
         entries.filter_map(|entry| self.matches(&entry).map(|passes| passes.then_some(entry)).transpose()).collect()
     }
 }

@@ -31,7 +31,7 @@ const MAX_HOST_SERVERS: usize = 3;
 
 /// A query without its ID.
 type QueryKey = (Transport, Vec<u8>);
-type Exchange = Arc<OnceCell<Option<Vec<u8>>>>;
+type SharedResponse = Arc<OnceCell<Option<Vec<u8>>>>;
 
 /// The client side of the DNS server.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Forwarder {
     /// The agent's own listener, which is never queried.
     listen_address: Option<SocketAddr>,
     host_servers: tokio::sync::Mutex<Option<(Instant, Vec<SocketAddr>)>>,
-    in_flight: Mutex<HashMap<QueryKey, Exchange>>,
+    in_flight: Mutex<HashMap<QueryKey, SharedResponse>>,
 }
 
 /// Removes an exchange from the table when the query that started it is answered or cancelled.

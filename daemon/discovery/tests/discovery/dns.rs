@@ -48,15 +48,15 @@ fn format_records(records: &[Record]) -> String {
 }
 
 #[tokio::test]
-async fn both_zones_resolve_to_healthy_instances() {
+async fn consul_and_nomad_zones_resolve_to_healthy_instances() {
     use RecordType::{A, AAAA, NS, PTR, SRV, TXT};
     use ResponseCode::{NXDomain, NoError};
     let agent = start_agent(vec![]);
-    let nomad = DataKey::NomadService { namespace: "prod".into(), name: "Api".into() };
+    let nomad_service_key = DataKey::NomadService { namespace: "prod".into(), name: "Api".into() };
     let services = vec![ServiceRegistrationStub { service_name: "Api".into(), tags: vec![] }];
     let list = DataValue { services, ..DataValue::default() };
     agent.servers.set(&DataKey::NomadServices { namespace: "prod".into() }, Some(list));
-    for key in [service_key("web"), nomad, DataKey::Nodes, DataKey::ConsulCatalog] {
+    for key in [service_key("web"), nomad_service_key, DataKey::Nodes, DataKey::ConsulCatalog] {
         agent.servers.set(&key, web_service());
     }
     agent.servers.set(&service_key("six"), catalog_value(1, vec![instance(1, "fd00::1", 1, "", CheckState::Passing)]));
@@ -146,27 +146,27 @@ async fn survives_malformed_packets() {
 
 #[tokio::test]
 async fn forwards_other_names_and_skips_a_looping_recursor() {
-    let (looping, real) =
+    let (looping_recursor, working_recursor) =
         (UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
-    let agent = start_agent(vec![looping.local_addr().unwrap(), real.local_addr().unwrap()]);
+    let agent = start_agent(vec![looping_recursor.local_addr().unwrap(), working_recursor.local_addr().unwrap()]);
     let (looped_queries, dns) = (Arc::new(AtomicUsize::new(0)), agent.dns);
     let counter = Arc::clone(&looped_queries);
     tokio::spawn(async move {
         let mut buffer = [0; 512];
-        while let Ok(length) = looping.recv(&mut buffer).await {
+        while let Ok(length) = looping_recursor.recv(&mut buffer).await {
             if buffer[2] & 0x80 == 0 {
                 counter.fetch_add(1, Ordering::Relaxed);
-                looping.send_to(&buffer[..length], dns).await.unwrap();
+                looping_recursor.send_to(&buffer[..length], dns).await.unwrap();
             }
         }
     });
     tokio::spawn(async move {
         let mut buffer = [0; 512];
-        while let Ok((length, peer)) = real.recv_from(&mut buffer).await {
+        while let Ok((length, peer)) = working_recursor.recv_from(&mut buffer).await {
             let mut response = Message::from_vec(&buffer[..length]).unwrap().into_response();
             let address = std::net::IpAddr::from([192, 0, 2, 1]);
             response.add_answer(Record::from_rdata(response.queries[0].name.clone(), 5, address.into()));
-            real.send_to(&response.to_vec().unwrap(), peer).await.unwrap();
+            working_recursor.send_to(&response.to_vec().unwrap(), peer).await.unwrap();
         }
     });
     assert_eq!(format_records(&query_udp(dns, &query("www.example.", RecordType::A)).await.answers), "192.0.2.1");
@@ -182,7 +182,7 @@ async fn listener_skips_a_busy_port_and_releases_its_port_to_a_job() {
     assert!(second.address(Service::ConsulApi).is_some());
 
     let _connected = TcpStream::connect(agent.dns).await.unwrap();
-    agent.listeners.release(&[agent.dns.port()]).await;
+    agent.listeners.release_ports(&[agent.dns.port()]).await;
     TcpListener::bind(agent.dns).await.unwrap();
     UdpSocket::bind(agent.dns).await.unwrap();
     assert_eq!(agent.listeners.address(Service::ConsulApi), Some(agent.api));

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn taskconfig_and_executor_list_the_same_capabilities() {
+    fn taskconfig_and_supervisor_crates_list_the_same_capabilities() {
         assert_eq!(nomadd_taskconfig::capability::ALL, CAPABILITIES);
     }
 
@@ -55,8 +55,8 @@ mod tests {
         assert_eq!(resolve_names(&allow, &["kill"], &["all"]).unwrap(), BTreeSet::from(["CAP_KILL".to_owned()]));
         assert!(!resolve_names(&allow, &[], &["CAP_MKNOD"]).unwrap().contains("CAP_MKNOD"));
         let all = parse(&texts(&["ALL"])).unwrap();
-        let max = resolve_names(&all, &["all"], &["sys_admin"]).unwrap();
-        assert!(!max.contains("CAP_SYS_ADMIN") && max.contains("CAP_NET_RAW"));
+        let all_but_sys_admin = resolve_names(&all, &["all"], &["sys_admin"]).unwrap();
+        assert!(!all_but_sys_admin.contains("CAP_SYS_ADMIN") && all_but_sys_admin.contains("CAP_NET_RAW"));
         let error = resolve_names(&allow, &["sys_admin", "net_raw"], &[]).unwrap_err();
         assert_eq!(error, "requests CAP_NET_RAW, CAP_SYS_ADMIN, which the agent's allow_caps does not include");
         assert_eq!(resolve_names(&allow, &["nett"], &[]).unwrap_err(), "contains \"nett\", which is not a capability");

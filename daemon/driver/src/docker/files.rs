@@ -158,7 +158,7 @@ mod tests {
     use nomadd_taskconfig::docker::keys::KEYS;
     use serde_json::{Value, json};
 
-    fn names(mut config: Value, gateway: Option<IpAddr>) -> Result<NameResolution, String> {
+    fn read_name_resolution(mut config: Value, gateway: Option<IpAddr>) -> Result<NameResolution, String> {
         config["image"] = json!("x");
         NameResolution::read(&ConfigReader::interpolated("docker", &KEYS, &config).unwrap(), gateway)
             .map_err(|error| error.to_string())
@@ -168,7 +168,7 @@ mod tests {
     fn extra_hosts_are_added_and_dns_keys_replace_the_hosts_settings() {
         let config = json!({"extra_hosts": ["db:10.0.0.1", "six:[fd00::1]", "host.docker.internal:host-gateway"],
             "dns_servers": ["10.0.0.2"], "dns_options": ["ndots:1"]});
-        let names = names(config, host_gateway(&[], true)).unwrap();
+        let names = read_name_resolution(config, host_gateway(&[], true)).unwrap();
         let expected = "127.0.0.1 localhost\n127.0.1.1 me\n10.0.0.1 db\nfd00::1 six\n127.0.0.1 host.docker.internal\n";
         assert_eq!(names.hosts("127.0.0.1 localhost\n", "me", "127.0.1.1"), expected);
         let base = "search a.b\nnameserver 1.1.1.1\noptions x\n";
@@ -185,7 +185,7 @@ mod tests {
             (json!({"extra_hosts": ["a:host-gateway"]}), "has no gateway to the host"),
             (json!({"dns_servers": ["1.1.1.1\nsearch evil"]}), "has whitespace"),
         ] {
-            let error = names(config, None).unwrap_err();
+            let error = read_name_resolution(config, None).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }
@@ -199,7 +199,7 @@ mod tests {
         fs::write(&network_files[0].0, "127.0.0.1 _gateway\n172.26.64.2 web\n").unwrap();
         let write_hosts = |network_files: &[(PathBuf, PathBuf)], host_network| {
             let config = json!({"extra_hosts": ["host.docker.internal:host-gateway"]});
-            let names = names(config, host_gateway(network_files, host_network)).unwrap();
+            let names = read_name_resolution(config, host_gateway(network_files, host_network)).unwrap();
             names.write(&temp_dir, network_files, "web", (!host_network).then_some("172.26.64.2")).unwrap();
             fs::read_to_string(temp_dir.join("hosts")).unwrap()
         };

@@ -140,7 +140,7 @@ mod tests {
     #[derive(Debug, PartialEq)]
     enum ResolvedMount {
         Mount(Mount),
-        Volume { name: String, target: PathBuf, access: Access, copy: bool },
+        Volume { name: String, target: PathBuf, access: Access, copy_from_image: bool },
     }
 
     fn allocation_dir() -> PathBuf {
@@ -174,9 +174,14 @@ mod tests {
         Ok(match &config.source {
             MountSource::Path(path) => ResolvedMount::Mount(build_mount(&config, sources.resolve(path)?)),
             MountSource::Tmpfs(options) => ResolvedMount::Mount(build_mount(&config, tmpfs_source(*options))),
-            MountSource::Volume { name, copy } => {
+            MountSource::Volume { name, copy_image_files } => {
                 let Mount { target, access, .. } = build_mount(&config, Source::Proc);
-                ResolvedMount::Volume { name: name.clone().unwrap(), target, access, copy: *copy }
+                ResolvedMount::Volume {
+                    name: name.clone().unwrap(),
+                    target,
+                    access,
+                    copy_from_image: *copy_image_files,
+                }
             }
             other => panic!("{other:?}"),
         })
@@ -205,11 +210,11 @@ mod tests {
     fn with_volume_driver_a_source_without_a_slash_is_a_named_volume() {
         let config = json!({"volumes": ["db:/db", "fresh:/x:ro,nocopy", "/etc:/etc/host"], "volume_driver": "local"});
         let found = resolve_all(config, true).unwrap();
-        let volume = |name: &str, target: &str, access, copy| ResolvedMount::Volume {
+        let volume = |name: &str, target: &str, access, copy_from_image| ResolvedMount::Volume {
             name: name.into(),
             target: target.into(),
             access,
-            copy,
+            copy_from_image,
         };
         let expected = [volume("db", "/db", Access::ReadWrite, true), volume("fresh", "/x", Access::ReadOnly, false)];
         assert_eq!(found[..2], expected);
@@ -260,8 +265,12 @@ mod tests {
             json!({"mount": [{"type": "volume", "source": "db", "target": "/db", "readonly": true}]}),
             false,
         );
-        let expected =
-            ResolvedMount::Volume { name: "db".into(), target: "/db".into(), access: Access::ReadOnly, copy: true };
+        let expected = ResolvedMount::Volume {
+            name: "db".into(),
+            target: "/db".into(),
+            access: Access::ReadOnly,
+            copy_from_image: true,
+        };
         assert_eq!(volume.unwrap(), [expected]);
         for (config, reason) in [
             (json!({"volumes": ["/a"]}), "not HOST:CONTAINER"),

@@ -16,9 +16,9 @@ use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 /// Mounts the `number`th file system of a container, and returns the mount point.
-pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) -> io::Result<PathBuf> {
+pub fn mount(store: &Store, container_id: &str, number: usize, filesystem: &Filesystem) -> io::Result<PathBuf> {
     let Filesystem { kind, device, options } = filesystem;
-    let path = mounts_directory(store, id).join(number.to_string());
+    let path = mounts_directory(store, container_id).join(number.to_string());
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     let mounted = split_options(options).and_then(|(flags, data)| {
         rustix::mount::mount(device, &path, kind, flags, CString::new(data)?.as_c_str())?;
@@ -40,8 +40,8 @@ pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) ->
 }
 
 /// Unmounts all file systems of a container.
-pub fn unmount_all(store: &Store, id: &str) -> io::Result<()> {
-    let directory = mounts_directory(store, id);
+pub fn unmount_all(store: &Store, container_id: &str) -> io::Result<()> {
+    let directory = mounts_directory(store, container_id);
     let Ok(entries) = fs::read_dir(&directory) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
@@ -54,8 +54,8 @@ pub fn unmount_all(store: &Store, id: &str) -> io::Result<()> {
     fs::remove_dir(directory)
 }
 
-fn mounts_directory(store: &Store, id: &str) -> PathBuf {
-    store.root().join("mounts").join(id)
+fn mounts_directory(store: &Store, container_id: &str) -> PathBuf {
+    store.root().join("mounts").join(container_id)
 }
 
 /// Separates the flags of mount(2) from the file system's own options, and resolves the server's name, which the kernel does not.

@@ -88,30 +88,30 @@ impl Default for DockerConfig {
 
 /// The values of `extra_labels` that have an effect.
 const EXTRA_LABELS: [&str; 6] = ["job_id", "job_name", "task_group_name", "namespace", "node_id", "*"];
-const AUTH: [Key; 2] = [key("config", ValueKind::Str), key("helper", ValueKind::Str)];
-const TLS: [Key; 3] = [key("cert", ValueKind::Str), key("key", ValueKind::Str), key("ca", ValueKind::Str)];
-const LOGGING: [Key; 4] = [
+const AUTH_KEYS: [Key; 2] = [key("config", ValueKind::Str), key("helper", ValueKind::Str)];
+const TLS_KEYS: [Key; 3] = [key("cert", ValueKind::Str), key("key", ValueKind::Str), key("ca", ValueKind::Str)];
+const LOGGING_KEYS: [Key; 4] = [
     key("type", ValueKind::Str),
     key("config", ValueKind::Map),
     key("driver", ValueKind::Str),
     key("options", ValueKind::Map),
 ];
-const SOCKET: [Key; 2] = [key("name", ValueKind::Str), key("socket_path", ValueKind::Str)];
-const DANGLING: [Key; 4] = [
+const SOCKET_KEYS: [Key; 2] = [key("name", ValueKind::Str), key("socket_path", ValueKind::Str)];
+const DANGLING_CONTAINERS_KEYS: [Key; 4] = [
     key("enabled", ValueKind::Bool),
     key("dry_run", ValueKind::Bool),
     key("period", ValueKind::Duration),
     key("creation_grace", ValueKind::Duration),
 ];
-const GC: [Key; 5] = [
+const GC_KEYS: [Key; 5] = [
     key("image", ValueKind::Bool),
     key("image_delay", ValueKind::Duration),
     key("image_disk_limit_mb", ValueKind::Number),
     key("container", ValueKind::Bool),
-    key("dangling_containers", ValueKind::Blocks(&DANGLING)),
+    key("dangling_containers", ValueKind::Blocks(&DANGLING_CONTAINERS_KEYS)),
 ];
-const VOLUMES: [Key; 2] = [key("enabled", ValueKind::Bool), key("selinuxlabel", ValueKind::Str)];
-const MODES: [Key; 4] = [
+const VOLUMES_KEYS: [Key; 2] = [key("enabled", ValueKind::Bool), key("selinuxlabel", ValueKind::Str)];
+const ALLOWED_MODES_KEYS: [Key; 4] = [
     key("pid", ValueKind::TextList),
     key("ipc", ValueKind::TextList),
     key("userns", ValueKind::TextList),
@@ -122,18 +122,18 @@ const KEYS: [Key; 30] = [
     key("allow_caps", ValueKind::TextList),
     key("allow_privileged", ValueKind::Bool),
     key("allow_runtimes", ValueKind::TextList),
-    key("allowed_modes", ValueKind::Blocks(&MODES)),
-    key("auth", ValueKind::Blocks(&AUTH)),
+    key("allowed_modes", ValueKind::Blocks(&ALLOWED_MODES_KEYS)),
+    key("auth", ValueKind::Blocks(&AUTH_KEYS)),
     key("container_exists_attempts", ValueKind::Number),
     key("disable_log_collection", ValueKind::Bool),
     key("endpoint", ValueKind::Str),
     key("extra_labels", ValueKind::TextList),
-    key("gc", ValueKind::Blocks(&GC)),
+    key("gc", ValueKind::Blocks(&GC_KEYS)),
     key("image_pull_timeout", ValueKind::Duration),
     key("infra_image", ValueKind::Str),
     key("infra_image_pull_timeout", ValueKind::Duration),
     key("insecure_registries", ValueKind::TextList),
-    key("logging", ValueKind::Blocks(&LOGGING)),
+    key("logging", ValueKind::Blocks(&LOGGING_KEYS)),
     key("nvidia_runtime", ValueKind::Str),
     key("oom_score_adj", ValueKind::Number),
     key("pids_limit", ValueKind::Number),
@@ -141,10 +141,10 @@ const KEYS: [Key; 30] = [
     key("registry_mirrors", ValueKind::TextList),
     key("certs_dirs", ValueKind::TextList),
     key("dns_servers", ValueKind::TextList),
-    key("socket", ValueKind::Blocks(&SOCKET)),
+    key("socket", ValueKind::Blocks(&SOCKET_KEYS)),
     key("socket_path", ValueKind::Str),
-    key("tls", ValueKind::Blocks(&TLS)),
-    key("volumes", ValueKind::Blocks(&VOLUMES)),
+    key("tls", ValueKind::Blocks(&TLS_KEYS)),
+    key("volumes", ValueKind::Blocks(&VOLUMES_KEYS)),
     key("windows_allow_insecure_container_admin", ValueKind::Bool),
     key("recover_stopped", ValueKind::Bool),
     key("client_http_timeout", ValueKind::Duration),
@@ -182,11 +182,11 @@ impl DockerConfig {
         if reader.has("enabled") {
             config.enabled = reader.is_true("enabled");
         }
-        for auth in reader.blocks("auth", &AUTH)? {
+        for auth in reader.blocks("auth", &AUTH_KEYS)? {
             config.auth_file = Some(auth.string("config")).filter(|path| !path.is_empty()).map(PathBuf::from);
             config.auth_helper = Some(auth.string("helper")).filter(|name| !name.is_empty());
         }
-        for gc in reader.blocks("gc", &GC)? {
+        for gc in reader.blocks("gc", &GC_KEYS)? {
             if gc.has("image") {
                 config.remove_images = gc.is_true("image");
             }
@@ -196,21 +196,21 @@ impl DockerConfig {
                 let reason = "is false, but exited containers are always removed: remove the key";
                 return Err(reader.error("gc.container", reason));
             }
-            for dangling in gc.blocks("dangling_containers", &DANGLING)? {
+            for dangling in gc.blocks("dangling_containers", &DANGLING_CONTAINERS_KEYS)? {
                 if dangling.is_true("dry_run") || (dangling.has("enabled") && !dangling.is_true("enabled")) {
                     let reason = "would keep orphaned containers, but they are always removed: remove the block";
                     return Err(reader.error("gc.dangling_containers", reason));
                 }
             }
         }
-        for volumes in reader.blocks("volumes", &VOLUMES)? {
+        for volumes in reader.blocks("volumes", &VOLUMES_KEYS)? {
             config.volumes_enabled = volumes.is_true("enabled");
             if !volumes.string("selinuxlabel").is_empty() {
                 let text = "config key \"volumes.selinuxlabel\" has no effect: containers get no SELinux labels, so their volumes need none";
                 warnings.push(format!("plugin {driver:?}: {text}"));
             }
         }
-        for logging in reader.blocks("logging", &LOGGING)? {
+        for logging in reader.blocks("logging", &LOGGING_KEYS)? {
             let kind = logging.string(if logging.has("type") { "type" } else { "driver" });
             match kind.as_str() {
                 "" | "json-file" | "journald" | "local" | "nomad" => {}
@@ -251,7 +251,7 @@ impl DockerConfig {
         if let Some(invalid) = config.dns_servers.iter().find(|server| server.parse::<std::net::IpAddr>().is_err()) {
             return Err(reader.error("dns_servers", &format!("contains {invalid:?}, which is not an IP address")));
         }
-        for modes in reader.blocks("allowed_modes", &MODES)? {
+        for modes in reader.blocks("allowed_modes", &ALLOWED_MODES_KEYS)? {
             for kind in ["pid", "ipc", "userns", "uts"].into_iter().filter(|kind| modes.has(kind)) {
                 config.allowed_modes.insert(kind.to_owned(), modes.strings(kind));
             }
@@ -271,9 +271,9 @@ impl DockerConfig {
         if reader.strings("allow_runtimes").iter().any(|name| name == "nvidia") {
             warnings.push(("allow_runtimes", "has no effect: tasks with runtime = \"nvidia\" are rejected".to_owned()));
         }
-        for gc in reader.blocks("gc", &GC)? {
+        for gc in reader.blocks("gc", &GC_KEYS)? {
             if gc
-                .blocks("dangling_containers", &DANGLING)?
+                .blocks("dangling_containers", &DANGLING_CONTAINERS_KEYS)?
                 .iter()
                 .any(|block| block.has("period") || block.has("creation_grace"))
             {

@@ -36,12 +36,12 @@ const TUN_DEVICE: &str = "/dev/net/tun";
 
 /// The inputs of a container's process specification.
 pub struct SpecInputs<'a> {
-    pub settings: &'a DockerConfig,
+    pub plugin_config: &'a DockerConfig,
     pub store: &'a Store,
-    pub helper: &'a Path,
+    pub image_helper: &'a Path,
     pub config: &'a ConfigReader<'a>,
     pub image: &'a ImageConfig,
-    pub root: &'a Path,
+    pub rootfs: &'a Path,
 }
 
 impl SpecInputs<'_> {
@@ -70,10 +70,10 @@ impl SpecInputs<'_> {
             .filter(|user| !user.is_empty())
             .or(podman::keep_id_user(config)?)
             .unwrap_or_else(|| self.image.user.clone());
-        let resolved_user = user::lookup(self.root, &requested_user, &config.strings("group_add"))
+        let resolved_user = user::lookup(self.rootfs, &requested_user, &config.strings("group_add"))
             .map_err(|reason| PrepareError::User { user: requested_user.clone(), reason })?;
 
-        let mut container = ContainerSpec::new(self.root);
+        let mut container = ContainerSpec::new(self.rootfs);
         self.apply_namespaces(&mut container, network.namespace.clone())?;
         let host_network = container.namespaces.network == Network::Host;
         self.check_ports(&env, host_network)?;
@@ -104,17 +104,17 @@ impl SpecInputs<'_> {
 
         let allocation_dir = alloc_directory.parent().unwrap_or(&alloc_directory);
         let mut all_mounts = task_mounts(allocation_dir, &task_directory, &alloc_directory);
-        let container_directory = self.root.parent().unwrap_or(self.root);
-        let names = NameResolution::read(config, files::host_gateway(&network.files, host_network))?
-            .with_default_servers(&self.settings.dns_servers);
+        let container_directory = self.rootfs.parent().unwrap_or(self.rootfs);
+        let name_resolution = NameResolution::read(config, files::host_gateway(&network.files, host_network))?
+            .with_default_servers(&self.plugin_config.dns_servers);
         let address = (!host_network).then_some(network.address.as_str());
-        let files = names.write(container_directory, &network.files, &hostname, address);
+        let files = name_resolution.write(container_directory, &network.files, &hostname, address);
         let files = files.map_err(|error| self.host_error("write /etc/hosts for", &error))?;
         let sources = MountSources {
             allocation_dir,
             task_directory: &task_directory,
             shared_directory: &alloc_directory,
-            volumes_enabled: self.settings.volumes_enabled,
+            volumes_enabled: self.plugin_config.volumes_enabled,
         };
         let mut requested_mounts = Vec::new();
         for (number, (key, requested)) in read_mounts(config)?.into_iter().enumerate() {
@@ -154,7 +154,7 @@ impl SpecInputs<'_> {
             oom_score_adj: self.oom_score_adj()?,
             container: Some(Box::new(container)),
             mounts: Vec::new(),
-            network: None,
+            network_namespace: None,
             log,
             limits,
             cgroup_override: None,
@@ -244,7 +244,7 @@ impl SpecInputs<'_> {
         let config = self.config;
         let checked_mode = |key: &'static str, allowed_modes_key: &str| {
             let requested = isolation::to_supervisor_mode(options::namespace_mode(config, key)?);
-            let allowed = self.settings.allowed_modes.get(allowed_modes_key);
+            let allowed = self.plugin_config.allowed_modes.get(allowed_modes_key);
             if requested == NamespaceMode::Host
                 && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host"))
             {
@@ -333,10 +333,13 @@ impl SpecInputs<'_> {
         let options: Vec<_> =
             config.strings("security_opt").iter().map(|option| option.replacen(':', "=", 1)).collect();
         let has_option = |expected: &str| options.iter().any(|option| option == expected);
-        let allow = has_option("no-new-privileges=false");
-        container.new_privileges = if allow { NewPrivileges::Allow } else { NewPrivileges::Deny };
-        let granted =
-            capability::resolve(&self.settings.allow_caps, &config.strings("cap_add"), &config.strings("cap_drop"));
+        let allow_new_privileges = has_option("no-new-privileges=false");
+        container.new_privileges = if allow_new_privileges { NewPrivileges::Allow } else { NewPrivileges::Deny };
+        let granted = capability::resolve(
+            &self.plugin_config.allow_caps,
+            &config.strings("cap_add"),
+            &config.strings("cap_drop"),
+        );
         container.capabilities = granted.map_err(|reason| config.error("cap_add", &reason))?;
         // In Docker's default network any user can bind any port, and images rely on that: haproxy serves port 80
         // without root.
@@ -347,7 +350,7 @@ impl SpecInputs<'_> {
         }
         let mut filter = Seccomp::Default;
         if config.is_true("privileged") {
-            if !self.settings.allow_privileged {
+            if !self.plugin_config.allow_privileged {
                 let reason = "is true, which the agent does not allow: set allow_privileged = true in its plugin \"docker\" \
                      block";
                 return Err(config.error("privileged", reason).into());
@@ -427,7 +430,7 @@ impl SpecInputs<'_> {
             })?;
         }
         if let Some(sensitive) = devices.iter().find(|device| devices::exposes_host(&device.host))
-            && !self.settings.allow_privileged
+            && !self.plugin_config.allow_privileged
         {
             let reason = format!(
                 "names {:?}, which exposes the host's files, memory or terminals; to allow that, set \
@@ -455,7 +458,7 @@ impl SpecInputs<'_> {
         (id, number): (&str, usize),
     ) -> Result<Mount, PrepareError> {
         let reject = |reason: String| self.config.error(key, &reason);
-        let copy_from = |copy: bool| copy.then_some(mount_config.container_path.as_path());
+        let copy_from = |copy_image_files: bool| copy_image_files.then_some(mount_config.container_path.as_path());
         let bind = |path: std::io::Result<PathBuf>| match path {
             Ok(path) => Ok(Source::Bind { path, recursion: Recursion::Recursive }),
             Err(error) => Err(self.host_error("create a volume for", &error)),
@@ -463,23 +466,30 @@ impl SpecInputs<'_> {
         let source = match &mount_config.source {
             MountSource::Tmpfs(options) => mounts::tmpfs_source(*options),
             MountSource::Path(path) => sources.resolve(path).map_err(reject)?,
-            MountSource::Volume { name: Some(name), copy } => {
+            MountSource::Volume { name: Some(name), copy_image_files } => {
                 sources.require_volumes_enabled(&format!("the volume {name:?}")).map_err(reject)?;
-                bind(volume::open_named(self.store, name, self.root, copy_from(*copy), self.helper))?
+                bind(volume::open_named(
+                    self.store,
+                    name,
+                    self.rootfs,
+                    copy_from(*copy_image_files),
+                    self.image_helper,
+                ))?
             }
-            MountSource::Volume { name: None, copy } => {
-                let path = self.root.with_file_name(format!("mount.{number}"));
-                bind(volume::create_anonymous(&path, self.root, copy_from(*copy), self.helper).map(|()| path))?
-            }
-            MountSource::Filesystem { filesystem, copy } => {
-                sources.require_volumes_enabled(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
-                let copy_from = copy_from(*copy && !mount_config.readonly);
-                let mounted = remote::mount(self.store, id, number, filesystem);
+            MountSource::Volume { name: None, copy_image_files } => {
+                let path = self.rootfs.with_file_name(format!("mount.{number}"));
                 bind(
-                    mounted.and_then(|path| {
-                        volume::fill_if_empty(&path, self.root, copy_from, self.helper).map(|()| path)
-                    }),
+                    volume::create_anonymous(&path, self.rootfs, copy_from(*copy_image_files), self.image_helper)
+                        .map(|()| path),
                 )?
+            }
+            MountSource::Filesystem { filesystem, copy_image_files } => {
+                sources.require_volumes_enabled(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
+                let copy_from = copy_from(*copy_image_files && !mount_config.readonly);
+                let mounted = remote::mount(self.store, id, number, filesystem);
+                bind(mounted.and_then(|path| {
+                    volume::fill_if_empty(&path, self.rootfs, copy_from, self.image_helper).map(|()| path)
+                }))?
             }
         };
         let mount = mounts::build_mount(mount_config, source);
@@ -511,7 +521,7 @@ impl SpecInputs<'_> {
                 continue;
             }
             let path = container_directory.join(format!("volume.{number}"));
-            let created = volume::create_anonymous(&path, self.root, Some(&target), self.helper);
+            let created = volume::create_anonymous(&path, self.rootfs, Some(&target), self.image_helper);
             created.map_err(|error| self.host_error("create a VOLUME of", &error))?;
             let source = Source::Bind { path, recursion: Recursion::NonRecursive };
             let propagation = Propagation::Private;
@@ -528,7 +538,8 @@ impl SpecInputs<'_> {
 
     fn rlimits(&self) -> Result<Vec<Rlimit>, PrepareError> {
         let limits = resources::ulimit(self.config)?;
-        let may_raise_priority = self.settings.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
+        let may_raise_priority =
+            self.plugin_config.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
         if !may_raise_priority && limits.iter().any(resources::raises_priority) {
             let reason =
                 format!("{}, but the agent's allow_caps does not include CAP_SYS_NICE", resources::RAISES_PRIORITY);
@@ -554,7 +565,7 @@ impl SpecInputs<'_> {
             }
             limits.cores = Some(cores);
         }
-        let max = Some(self.settings.pids_limit).filter(|max| *max > 0);
+        let max = Some(self.plugin_config.pids_limit).filter(|max| *max > 0);
         limits.pids = options::pids_limit(config)?.or(max);
         if let (Some(max), Some(requested_pids)) =
             (max, limits.pids.filter(|requested_pids| Some(*requested_pids) > max))
@@ -566,7 +577,7 @@ impl SpecInputs<'_> {
     }
 
     fn apply_logging(&self, log: &mut nomadd_supervisor::LogSpec) -> Result<(), PrepareError> {
-        log.disabled |= self.settings.disable_log_collection;
+        log.disabled |= self.plugin_config.disable_log_collection;
         for logging in self.config.blocks("logging", &keys::LOGGING)? {
             log.disabled |= logging.string("type") == "none" || logging.string("driver") == "none";
         }
@@ -574,7 +585,7 @@ impl SpecInputs<'_> {
     }
 
     fn oom_score_adj(&self) -> Result<i32, PrepareError> {
-        let requested = options::oom_score_adj(self.config)?.unwrap_or(self.settings.oom_score_adj);
+        let requested = options::oom_score_adj(self.config)?.unwrap_or(self.plugin_config.oom_score_adj);
         let valid = i32::try_from(requested).ok().filter(|score| (0..=1000).contains(score));
         let reason = || format!("must be between 0 and 1000, but the agent's plugin block sets {requested}");
         Ok(valid.ok_or_else(|| self.config.error("oom_score_adj", &reason()))?)
@@ -592,7 +603,7 @@ impl SpecInputs<'_> {
             ("node_id", "com.hashicorp.nomad.node_id", &labels.node_id),
         ];
         for (name, label, value) in extra {
-            if self.settings.extra_labels.iter().any(|enabled| enabled == name || enabled == "*") {
+            if self.plugin_config.extra_labels.iter().any(|enabled| enabled == name || enabled == "*") {
                 merged.insert(label.to_owned(), value.clone());
             }
         }

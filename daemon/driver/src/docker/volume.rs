@@ -19,9 +19,9 @@ use super::settings::{DOCKER_DAEMON_CONFIG, read_docker_file};
 pub fn open_named(
     store: &Store,
     name: &str,
-    root: &Path,
+    rootfs: &Path,
     copy_from: Option<&Path>,
-    helper: &Path,
+    image_helper: &Path,
 ) -> io::Result<PathBuf> {
     let path = store.volume_dir(name);
     if path.is_dir() {
@@ -47,7 +47,7 @@ pub fn open_named(
     nomadd_oci::store::remove_tree(&staging)?;
     fs::DirBuilder::new().mode(0o755).create(&staging)?;
     if let Some(image_path) = copy_from.and_then(|target| target.strip_prefix("/").ok()) {
-        copy_from_image(&staging, root, image_path, helper)?;
+        copy_from_image(&staging, rootfs, image_path, image_helper)?;
     }
     if fs::read_dir(&staging)?.next().is_some() {
         // A volume is filled only once, so unsynced files would stay empty after a power failure.
@@ -81,30 +81,30 @@ fn docker_volume_data(volumes: &Path, name: &str) -> Option<PathBuf> {
 }
 
 /// Creates an anonymous volume, filled from the image.
-pub fn create_anonymous(path: &Path, root: &Path, copy_from: Option<&Path>, helper: &Path) -> io::Result<()> {
+pub fn create_anonymous(path: &Path, rootfs: &Path, copy_from: Option<&Path>, image_helper: &Path) -> io::Result<()> {
     nomadd_oci::store::remove_tree(path)?;
     fs::DirBuilder::new().mode(0o755).create(path)?;
-    fill_if_empty(path, root, copy_from, helper)
+    fill_if_empty(path, rootfs, copy_from, image_helper)
 }
 
 /// Copies the image's content at the given mount point into `path`, if that is empty and writable.
-pub fn fill_if_empty(path: &Path, root: &Path, copy_from: Option<&Path>, helper: &Path) -> io::Result<()> {
+pub fn fill_if_empty(path: &Path, rootfs: &Path, copy_from: Option<&Path>, image_helper: &Path) -> io::Result<()> {
     let Some(target) = copy_from else { return Ok(()) };
     if rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err() || fs::read_dir(path)?.next().is_some() {
         return Ok(());
     }
-    copy_from_image(path, root, target.strip_prefix("/").unwrap_or(target), helper)
+    copy_from_image(path, rootfs, target.strip_prefix("/").unwrap_or(target), image_helper)
 }
 
-fn copy_from_image(destination: &Path, root: &Path, image_path: &Path, helper: &Path) -> io::Result<()> {
+fn copy_from_image(destination: &Path, rootfs: &Path, image_path: &Path, image_helper: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let root = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
-    let Ok(from) = super::open_at(&root, image_path, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
+    let rootfs = rustix::fs::openat(CWD, rootfs, flags, Mode::empty())?;
+    let Ok(from) = super::open_at(&rootfs, image_path, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
     // Passing the resolved path is safe, because nothing else writes to the root file system before the container
     // starts.
     let from = fs::read_link(format!("/proc/self/fd/{}", from.as_raw_fd()))?;
     let request = serde_json::to_string(&wire::CopyRequest { layers: vec![from], to: destination.to_owned() })?;
-    let output = nomadd_oci::locate::command(helper).arg("copy").arg(request).stdin(Stdio::null()).output()?;
+    let output = nomadd_oci::locate::command(image_helper).arg("copy").arg(request).stdin(Stdio::null()).output()?;
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),

@@ -22,12 +22,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct VmProcess {
     inner: Handle,
-    directory: PathBuf,
+    task_directory: PathBuf,
 }
 
 impl VmProcess {
-    pub fn new(inner: Handle, directory: PathBuf) -> Self {
-        Self { inner, directory }
+    pub fn new(inner: Handle, task_directory: PathBuf) -> Self {
+        Self { inner, task_directory }
     }
 
     /// Requests a guest shutdown and returns whether the request was delivered.
@@ -56,7 +56,7 @@ impl VmProcess {
 
     async fn connect(&self, name: &str) -> io::Result<UnixStream> {
         // Connect through /proc, because a socket address is limited to 107 bytes.
-        let directory = std::fs::File::open(&self.directory)?;
+        let directory = std::fs::File::open(&self.task_directory)?;
         UnixStream::connect(format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())).await
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nomadd_model::SharedStr;
 
 use crate::identity::{Identity, MAX_NAME_LENGTH};
-use crate::wire::{Announcement, BroadcastKind, MAX_TAGS_SIZE, Version, decode, tags_length};
+use crate::wire::{Announcement, BroadcastKind, MAX_TAGS_SIZE, TagsVersion, decode, tags_length};
 
 /// The size limit of an announcement. foca would keep one that fits no packet forever.
 const MAX_BROADCAST_BYTES: usize = MAX_TAGS_SIZE + MAX_NAME_LENGTH + 100;
@@ -29,7 +29,7 @@ enum AnnouncementKind {
 pub struct BroadcastKey {
     name: SharedStr,
     kind: AnnouncementKind,
-    version: Version,
+    version: TagsVersion,
 }
 
 impl foca::Invalidates for BroadcastKey {
@@ -40,7 +40,7 @@ impl foca::Invalidates for BroadcastKey {
 
 #[derive(Debug, Default)]
 struct InboxState {
-    versions: BTreeMap<(SharedStr, AnnouncementKind), Version>,
+    versions: BTreeMap<(SharedStr, AnnouncementKind), TagsVersion>,
     queue: Vec<Announcement>,
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use crate::wire::encode;
 
-    fn encode_tags(name: &str, version: Version) -> Vec<u8> {
+    fn encode_tags(name: &str, version: TagsVersion) -> Vec<u8> {
         let kind = BroadcastKind::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
         encode(&Announcement { name: name.into(), generation: version.0, kind }).unwrap()
     }

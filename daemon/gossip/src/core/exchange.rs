@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use foca::State as FocaState;
 use rand::RngExt as _;
 
-use super::table::{BUCKETS, Record, bucket};
+use super::table::{BUCKETS, MemberRecord, bucket};
 use super::timers::TimerKind;
 use super::{Action, Core, LeaveState, Now};
 use crate::identity::Identity;
@@ -198,8 +198,8 @@ impl Core {
             identity: suspect,
             incarnation,
             state: State::Suspect,
-            since: record.since.0,
-            version: record.version,
+            state_since: record.status_since.0,
+            tags_version: record.tags_version,
             tags: BTreeMap::new(),
         };
         let request = Request::Entries { sender: self.identity.clone(), entries: vec![entry] };
@@ -228,8 +228,8 @@ impl Core {
                 LeaveState::Leaving => State::Leaving,
                 LeaveState::Left => State::Left,
             },
-            since: local_record.map_or(0, |local_record| local_record.since.0),
-            version: local_record.map_or((self.identity.generation, 0), |local_record| local_record.version),
+            state_since: local_record.map_or(0, |local_record| local_record.status_since.0),
+            tags_version: local_record.map_or((self.identity.generation, 0), |local_record| local_record.tags_version),
             tags: local_record.map(|local_record| local_record.tags.clone()).unwrap_or_default(),
         }
     }
@@ -238,7 +238,7 @@ impl Core {
         // One pass over foca's list instead of a search for each name.
         let states: BTreeMap<&Identity, (u16, FocaState)> =
             self.foca.iter_membership_state().map(|m| (m.id(), (m.incarnation(), m.state()))).collect();
-        let entry = |record: &Record| {
+        let entry = |record: &MemberRecord| {
             if record.identity.name == self.identity.name {
                 return self.local_entry();
             }
@@ -253,8 +253,8 @@ impl Core {
                     (Status::Left, _) => State::Left,
                     (Status::Failed, _) => State::Failed,
                 },
-                since: record.since.0,
-                version: record.version,
+                state_since: record.status_since.0,
+                tags_version: record.tags_version,
                 tags: record.tags.clone(),
             }
         };
@@ -264,8 +264,8 @@ impl Core {
                 identity: tombstone.identity.clone(),
                 incarnation: 0,
                 state: State::Pruned,
-                since: tombstone.since.0,
-                version: (0, 0),
+                state_since: tombstone.pruned_at.0,
+                tags_version: (0, 0),
                 tags: BTreeMap::new(),
             });
         listed.chain(pruned).collect()

@@ -11,13 +11,15 @@ use foca::OwnedNotification;
 use nomadd_model::{SharedStr, Time};
 use rand::RngExt as _;
 
-use super::table::Record;
+use super::table::MemberRecord;
 use super::timers::TimerKind;
 use super::{Action, Core, HOUSEKEEPING_INTERVAL, LeaveState, Now, nanos};
 use crate::error::{ForceLeaveError, TagsError};
 use crate::identity::Identity;
 use crate::member::{Prune, Status};
-use crate::wire::{Announcement, BroadcastKind, Entry, MAX_TAGS_SIZE, Request, State, Version, encode, tags_length};
+use crate::wire::{
+    Announcement, BroadcastKind, Entry, MAX_TAGS_SIZE, Request, State, TagsVersion, encode, tags_length,
+};
 
 /// The maximum number of tag sets held for members that foca has not reported yet.
 const MAX_EARLY_TAGS: usize = 1000;
@@ -64,27 +66,34 @@ impl Core {
             self.forget_in_foca(now, identity);
             return;
         }
-        let (mut version, mut tags) = Default::default();
-        let mut since = self.monotonic_wall_time(now);
+        let (mut tags_version, mut tags) = Default::default();
+        let mut status_since = self.monotonic_wall_time(now);
         if let Some(existing) = self.table.get(&identity.name) {
             // Tags from a later generation of this name do not belong to this member.
             if existing.identity.generation <= identity.generation {
-                (version, tags) = (existing.version, existing.tags.clone());
+                (tags_version, tags) = (existing.tags_version, existing.tags.clone());
             }
             if existing.status == Status::Alive {
-                since = existing.since;
+                status_since = existing.status_since;
                 if existing.identity == identity {
                     return;
                 }
             }
         }
         if let Some((early_version, early_tags)) = self.early_tags.remove(&identity.name)
-            && early_version > version
+            && early_version > tags_version
             && early_version.0 <= identity.generation
         {
-            (version, tags) = (early_version, early_tags);
+            (tags_version, tags) = (early_version, early_tags);
         }
-        self.table.insert(Record { identity, status: Status::Alive, since, version, tags, force_leave: None });
+        self.table.insert(MemberRecord {
+            identity,
+            status: Status::Alive,
+            status_since,
+            tags_version,
+            tags,
+            force_leave: None,
+        });
     }
 
     fn on_member_down(&mut self, now: Now, identity: &Identity) {
@@ -155,7 +164,7 @@ impl Core {
         let name = identity.name.clone();
         self.table.update(&name, |record| {
             record.identity = identity.clone();
-            record.version = (generation, 0);
+            record.tags_version = (generation, 0);
         });
         self.foca_step(now, |foca, effects| {
             foca.change_identity(identity, &mut *effects)?;
@@ -171,9 +180,9 @@ impl Core {
         match kind {
             BroadcastKind::Tags { version, tags } if is_local => self.on_local_tags(version, &tags),
             BroadcastKind::Tags { version, tags } => match self.table.get(&name) {
-                Some(record) if version <= record.version => {}
+                Some(record) if version <= record.tags_version => {}
                 Some(record) if version.0 <= record.identity.generation => self.table.update(&name, |record| {
-                    record.version = version;
+                    record.tags_version = version;
                     record.tags = tags;
                 }),
                 // foca has not reported this name or generation yet.
@@ -220,22 +229,22 @@ impl Core {
 
     /// Refutes wrong tags that others attribute to this generation by broadcasting a higher version. Tags of other
     /// generations are ignored.
-    fn on_local_tags(&mut self, version: Version, tags: &BTreeMap<SharedStr, SharedStr>) {
+    fn on_local_tags(&mut self, version: TagsVersion, tags: &BTreeMap<SharedStr, SharedStr>) {
         let Some(local_record) = self.table.get(&self.identity.name) else { return };
         let is_consistent =
-            version < local_record.version || (version == local_record.version && *tags == local_record.tags);
+            version < local_record.tags_version || (version == local_record.tags_version && *tags == local_record.tags);
         if is_consistent || version.0 != self.identity.generation {
             return;
         }
         let name = self.identity.name.clone();
-        self.table.update(&name, |record| record.version = (version.0, version.1.saturating_add(1)));
+        self.table.update(&name, |record| record.tags_version = (version.0, version.1.saturating_add(1)));
         self.broadcast_local_tags();
     }
 
     /// Broadcasts this member's current tags.
     pub(super) fn broadcast_local_tags(&mut self) {
         let Some(local_record) = self.table.get(&self.identity.name) else { return };
-        let kind = BroadcastKind::Tags { version: local_record.version, tags: local_record.tags.clone() };
+        let kind = BroadcastKind::Tags { version: local_record.tags_version, tags: local_record.tags.clone() };
         self.broadcast(&Announcement { name: self.identity.name.clone(), generation: self.identity.generation, kind });
     }
 
@@ -254,7 +263,7 @@ impl Core {
             return Ok(());
         }
         self.table.update(&name, |record| {
-            record.version.1 += 1;
+            record.tags_version.1 += 1;
             record.tags = tags;
         });
         self.broadcast_local_tags();
@@ -353,7 +362,7 @@ impl Core {
             self.foca_step(now, |foca, effects| foca.handle_timer(foca::Timer::RemoveDown(identity), effects));
         }
         let (table, early_tags) = (&self.table, &mut self.early_tags);
-        self.inbox.retain(|name| table.get(name).is_some() || table.tombstone(name).is_some());
+        self.announcement_inbox.retain(|name| table.get(name).is_some() || table.tombstone(name).is_some());
         early_tags.clear();
         self.timers.push(now.monotonic + HOUSEKEEPING_INTERVAL, TimerKind::Housekeeping);
     }

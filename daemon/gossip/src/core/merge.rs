@@ -6,7 +6,7 @@
 
 use nomadd_model::Time;
 
-use super::table::Record;
+use super::table::MemberRecord;
 use super::{Core, Now};
 use crate::identity::Identity;
 use crate::member::Status;
@@ -33,7 +33,7 @@ impl Core {
 
     /// Handles an entry about this member.
     fn merge_local(&mut self, now: Now, entry: &Entry) {
-        let Entry { identity, incarnation, state, since: _, version: _, tags: _ } = entry;
+        let Entry { identity, incarnation, state, state_since: _, tags_version: _, tags: _ } = entry;
         if identity.name != self.identity.name || identity.address != self.identity.address {
             // A previous owner of the address or name. If it is alive, its own packets trigger the conflict check.
             return;
@@ -59,7 +59,7 @@ impl Core {
 
     fn merge_entry(&mut self, now: Now, mut entry: Entry, is_sender: bool, rebroadcast: bool) {
         // The time comes from another host's clock. An entry dated in the future would never be reaped.
-        entry.since = entry.since.min(self.monotonic_wall_time(now).0);
+        entry.state_since = entry.state_since.min(self.monotonic_wall_time(now).0);
         let name = entry.identity.name.clone();
         let is_present_state = matches!(entry.state, State::Alive | State::Suspect | State::Leaving);
         let mut evicted_newer = false;
@@ -77,7 +77,7 @@ impl Core {
                 return;
             }
             evicted_newer = self.evict_newer_name_holder(now, &entry.identity);
-        } else if entry.since <= self.reap_cutoff(now).0 {
+        } else if entry.state_since <= self.reap_cutoff(now).0 {
             // Skip expired entries, or members would keep reintroducing what each is about to reap.
             return;
         }
@@ -104,12 +104,19 @@ impl Core {
             }
             State::Left => self.insert_down_member(entry, Status::Left),
             State::Failed => self.insert_down_member(entry, Status::Failed),
-            State::Pruned => self.table.prune(entry.identity.clone(), Time(entry.since)),
+            State::Pruned => self.table.prune(entry.identity.clone(), Time(entry.state_since)),
             State::Unknown => {}
         }
     }
 
-    fn merge_known(&mut self, now: Now, entry: &Entry, existing: &Record, evicted_newer: bool, rebroadcast: bool) {
+    fn merge_known(
+        &mut self,
+        now: Now,
+        entry: &Entry,
+        existing: &MemberRecord,
+        evicted_newer: bool,
+        rebroadcast: bool,
+    ) {
         let Entry { identity, state, .. } = entry;
         let (name, was_present) = (&identity.name, existing.status.is_present());
         let is_newer_generation = identity.generation > existing.identity.generation;
@@ -152,7 +159,7 @@ impl Core {
                 if was_present {
                     self.apply_to_foca(now, entry, rebroadcast);
                 }
-                self.table.prune(identity.clone(), Time(entry.since));
+                self.table.prune(identity.clone(), Time(entry.state_since));
             }
             State::Unknown => {}
         }
@@ -174,22 +181,29 @@ impl Core {
     }
 
     fn insert_down_member(&mut self, entry: &Entry, status: Status) {
-        let Entry { identity, since, version, tags, .. } = entry.clone();
-        self.table.insert(Record { identity, status, since: Time(since), version, tags, force_leave: None });
+        let Entry { identity, state_since, tags_version, tags, .. } = entry.clone();
+        self.table.insert(MemberRecord {
+            identity,
+            status,
+            status_since: Time(state_since),
+            tags_version,
+            tags,
+            force_leave: None,
+        });
     }
 
     fn merge_tags(&mut self, entry: Entry, is_sender: bool) {
-        let Entry { identity, version, tags, .. } = entry;
+        let Entry { identity, tags_version, tags, .. } = entry;
         let Some(existing) = self.table.get(&identity.name) else { return };
-        if existing.version >= version || version.0 > existing.identity.generation {
+        if existing.tags_version >= tags_version || tags_version.0 > existing.identity.generation {
             return;
         }
         self.table.update(&identity.name, |record| {
-            record.version = version;
+            record.tags_version = tags_version;
             record.tags.clone_from(&tags);
         });
         if is_sender {
-            let kind = BroadcastKind::Tags { version, tags };
+            let kind = BroadcastKind::Tags { version: tags_version, tags };
             self.broadcast(&Announcement { name: identity.name, generation: identity.generation, kind });
         }
     }

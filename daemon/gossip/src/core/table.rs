@@ -11,7 +11,7 @@ use nomadd_model::{SharedStr, Time};
 
 use crate::identity::Identity;
 use crate::member::{Member, Prune, Status};
-use crate::wire::Version;
+use crate::wire::TagsVersion;
 
 /// The number of buckets in a digest.
 pub const BUCKETS: usize = 64;
@@ -20,11 +20,11 @@ const MAX_TOMBSTONES: usize = 1000;
 
 /// What is known about a name.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct MemberRecord {
     pub identity: Identity,
     pub status: Status,
-    pub since: Time,
-    pub version: Version,
+    pub status_since: Time,
+    pub tags_version: TagsVersion,
     pub tags: BTreeMap<SharedStr, SharedStr>,
     /// A pending force-leave and its time (`Now::monotonic`). It takes effect if the member is found down soon afterwards.
     pub force_leave: Option<(Prune, Duration)>,
@@ -34,29 +34,29 @@ pub struct Record {
 #[derive(Clone, Debug)]
 pub struct Tombstone {
     pub identity: Identity,
-    pub since: Time,
+    pub pruned_at: Time,
 }
 
 /// The member list.
 #[derive(Debug, Default)]
-pub struct Table {
-    records: BTreeMap<SharedStr, Record>,
+pub struct MemberTable {
+    records: BTreeMap<SharedStr, MemberRecord>,
     tombstones: BTreeMap<SharedStr, Tombstone>,
     revision: u64,
 }
 
-impl Table {
+impl MemberTable {
     /// A counter that increases whenever the list changes.
     pub fn revision(&self) -> u64 {
         self.revision
     }
-    pub fn get(&self, name: &str) -> Option<&Record> {
+    pub fn get(&self, name: &str) -> Option<&MemberRecord> {
         self.records.get(name)
     }
     pub fn tombstone(&self, name: &str) -> Option<&Tombstone> {
         self.tombstones.get(name)
     }
-    pub fn records(&self) -> impl Iterator<Item = &Record> {
+    pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
         self.records.values()
     }
     pub fn tombstones(&self) -> impl Iterator<Item = &Tombstone> {
@@ -67,13 +67,13 @@ impl Table {
     }
 
     /// Inserts or replaces a record and removes the name's tombstone.
-    pub fn insert(&mut self, record: Record) {
+    pub fn insert(&mut self, record: MemberRecord) {
         self.revision += 1;
         self.tombstones.remove(&record.identity.name);
         self.records.insert(record.identity.name.clone(), record);
     }
     /// Changes a record.
-    pub fn update(&mut self, name: &str, update: impl FnOnce(&mut Record)) {
+    pub fn update(&mut self, name: &str, update: impl FnOnce(&mut MemberRecord)) {
         if let Some(record) = self.records.get_mut(name) {
             update(record);
             self.revision += 1;
@@ -84,15 +84,15 @@ impl Table {
         if self.records.get(name).is_some_and(|record| record.status != status) {
             self.update(name, |record| {
                 record.status = status;
-                record.since = since;
+                record.status_since = since;
             });
         }
     }
     /// Removes a member and leaves a tombstone.
-    pub fn prune(&mut self, identity: Identity, since: Time) {
+    pub fn prune(&mut self, identity: Identity, pruned_at: Time) {
         self.revision += 1;
         self.records.remove(&identity.name);
-        self.tombstones.insert(identity.name.clone(), Tombstone { identity, since });
+        self.tombstones.insert(identity.name.clone(), Tombstone { identity, pruned_at });
         if self.tombstones.len() > MAX_TOMBSTONES {
             self.tombstones.pop_first();
         }
@@ -100,11 +100,11 @@ impl Table {
     /// Forgets the members that went down or were pruned at or before the cutoff.
     pub fn reap(&mut self, cutoff: Time) {
         let before = self.records.len();
-        self.records.retain(|_, record| record.status.is_present() || record.since > cutoff);
+        self.records.retain(|_, record| record.status.is_present() || record.status_since > cutoff);
         if self.records.len() != before {
             self.revision += 1;
         }
-        self.tombstones.retain(|_, tombstone| tombstone.since > cutoff);
+        self.tombstones.retain(|_, tombstone| tombstone.pruned_at > cutoff);
     }
 
     /// Drops the force-leave marks for whose time `is_expired` returns true.
@@ -118,7 +118,7 @@ impl Table {
 
     /// The list in its public form.
     pub fn members(&self) -> Vec<Member> {
-        let to_member = |record: &Record| Member {
+        let to_member = |record: &MemberRecord| Member {
             name: record.identity.name.clone(),
             address: record.identity.address,
             tags: record.tags.clone(),
@@ -132,7 +132,7 @@ impl Table {
     /// One hash per bucket. Equal lists have equal hashes, regardless of order.
     pub fn digest(&self) -> Vec<u64> {
         let mut sums = vec![0_u64; BUCKETS];
-        let mut add = |identity: &Identity, status: u64, version: Version| {
+        let mut add = |identity: &Identity, status: u64, version: TagsVersion| {
             let mut hash = Fnv::new();
             hash.write(identity.name.as_bytes());
             hash.write(identity.address.to_string().as_bytes());
@@ -150,7 +150,7 @@ impl Table {
                 Status::Left => 3,
                 Status::Failed => 4,
             };
-            add(&record.identity, status, record.version);
+            add(&record.identity, status, record.tags_version);
         }
         for tombstone in self.tombstones.values() {
             add(&tombstone.identity, 5, (0, 0));
@@ -184,19 +184,26 @@ impl Fnv {
 mod tests {
     use super::*;
 
-    fn record(name: &str, generation: u64, status: Status) -> Record {
+    fn record(name: &str, generation: u64, status: Status) -> MemberRecord {
         let identity = Identity { name: name.into(), address: "127.0.0.1:1".parse().unwrap(), generation };
-        Record { identity, status, since: Time(10), version: (generation, 0), tags: BTreeMap::new(), force_leave: None }
+        MemberRecord {
+            identity,
+            status,
+            status_since: Time(10),
+            tags_version: (generation, 0),
+            tags: BTreeMap::new(),
+            force_leave: None,
+        }
     }
 
     #[test]
     fn digests_differ_exactly_where_lists_do() {
-        let (mut a, mut b) = (Table::default(), Table::default());
+        let (mut a, mut b) = (MemberTable::default(), MemberTable::default());
         for name in ["x", "y", "z"] {
             a.insert(record(name, 1, Status::Alive));
         }
         for name in ["z", "x", "y"] {
-            b.insert(Record { since: Time(99), ..record(name, 1, Status::Alive) });
+            b.insert(MemberRecord { status_since: Time(99), ..record(name, 1, Status::Alive) });
         }
         assert_eq!(a.digest(), b.digest(), "timestamps are not part of the digest");
         b.set_status("y", Status::Failed, Time(5));
@@ -206,7 +213,7 @@ mod tests {
 
     #[test]
     fn tombstones_are_bounded() {
-        let mut table = Table::default();
+        let mut table = MemberTable::default();
         for count in 0..2 * MAX_TOMBSTONES {
             table.prune(record(&count.to_string(), 1, Status::Left).identity, Time(10));
         }
@@ -215,7 +222,7 @@ mod tests {
 
     #[test]
     fn down_members_are_reaped() {
-        let mut table = Table::default();
+        let mut table = MemberTable::default();
         table.insert(record("alive", 1, Status::Alive));
         table.insert(record("failed", 1, Status::Failed));
         let pruned = record("pruned", 1, Status::Left);

@@ -12,7 +12,7 @@ use crate::seal::DecryptError;
 pub struct Counters {
     pub received: AtomicU64,
     pub sent: AtomicU64,
-    foreign: AtomicU64,
+    unknown_protocol: AtomicU64,
     wrong_key: AtomicU64,
     unencrypted: AtomicU64,
     encrypted: AtomicU64,
@@ -34,7 +34,7 @@ impl Counters {
     }
     pub fn record_decrypt_error(&self, reason: DecryptError) {
         increment(match reason {
-            DecryptError::Foreign => &self.foreign,
+            DecryptError::UnknownProtocol => &self.unknown_protocol,
             DecryptError::WrongKey => &self.wrong_key,
             DecryptError::Unencrypted => &self.unencrypted,
             DecryptError::Encrypted => &self.encrypted,
@@ -54,7 +54,7 @@ impl Counters {
     pub fn dropped(&self, core: DroppedPackets) -> DroppedPackets {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         DroppedPackets {
-            foreign: core.foreign + load(&self.foreign),
+            unknown_protocol: core.unknown_protocol + load(&self.unknown_protocol),
             wrong_key: core.wrong_key + load(&self.wrong_key),
             unencrypted: core.unencrypted + load(&self.unencrypted),
             encrypted: core.encrypted + load(&self.encrypted),

@@ -115,7 +115,7 @@ fn join_error(address: SocketAddr, error: StreamError) -> JoinError {
             JoinError::PeerUnencrypted { address }
         }
         StreamError::Rejected(RejectReason::VersionMismatch)
-        | StreamError::Decrypt(DecryptError::Foreign)
+        | StreamError::Decrypt(DecryptError::UnknownProtocol)
         | StreamError::TooLarge => JoinError::ProtocolMismatch { address },
     }
 }

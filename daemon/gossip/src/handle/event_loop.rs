@@ -81,7 +81,7 @@ impl EventLoop {
             }
             self.perform_actions(&exchange_permits);
             *self.shared.core_stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
-                (self.core.dropped(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
+                (self.core.dropped_packets(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
         }
     }
 
@@ -156,9 +156,10 @@ impl EventLoop {
                 }
                 Action::PersistGeneration { generation } => {
                     if let Some(directory) = self.shared.directory.clone() {
-                        let pool = self.shared.runtime.pool.clone();
+                        let blocking_pool = self.shared.runtime.blocking_pool.clone();
                         self.shared.spawn(async move {
-                            let result = pool.run(move || persist::persist_generation(&directory, generation)).await;
+                            let result =
+                                blocking_pool.run(move || persist::persist_generation(&directory, generation)).await;
                             if !matches!(result, Ok(Ok(()))) {
                                 tracing::warn!("cannot persist the gossip generation");
                             }
@@ -220,7 +221,7 @@ impl PeerPersister {
                     return;
                 }
                 if !matches!(
-                    shared.runtime.pool.run(move || persist::persist_peers(&directory, &peers)).await,
+                    shared.runtime.blocking_pool.run(move || persist::persist_peers(&directory, &peers)).await,
                     Ok(Ok(()))
                 ) {
                     tracing::warn!("cannot persist the list of gossip peers");

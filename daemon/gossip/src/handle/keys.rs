@@ -99,7 +99,7 @@ pub async fn handle_request(shared: &Arc<PoolState>, sender: &Identity, operatio
     let Some(keyring) = shared.keyring.clone() else {
         return Response::Keyring { keys: Vec::new(), error: Some(KeyringError::NoKeyring.to_string()) };
     };
-    if keyring.is_managed() {
+    if keyring.is_managed_by_servers() {
         let error = "the keys of the host pool follow those of the servers".to_owned();
         return Response::Keyring { keys: Vec::new(), error: Some(error) };
     }
@@ -155,7 +155,12 @@ async fn apply(shared: &Arc<PoolState>, keyring: Keyring, operation: KeyOperatio
         let keys = keyring.keys().iter().map(WireKey::from).collect();
         Response::Keyring { keys, error: result.err().map(|error| nomadd_text::error_chain(&error)) }
     };
-    shared.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Rejected { reason: error.to_string() })
+    shared
+        .runtime
+        .blocking_pool
+        .run(work)
+        .await
+        .unwrap_or_else(|error| Response::Rejected { reason: error.to_string() })
 }
 
 fn add_to_report(report: &mut KeyringReport, member: &Identity, response: Response) {

@@ -34,21 +34,21 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
             shared.counters.record_overload();
             continue;
         };
-        let task_state = Arc::clone(&shared);
+        let pool_state = Arc::clone(&shared);
         shared.spawn(async move {
             let _permit = permit;
-            let connection_timeout = task_state.timing.exchange_timeout * 2;
-            match timeout(connection_timeout, serve_connection(&task_state, stream)).await {
+            let connection_timeout = pool_state.timing.exchange_timeout * 2;
+            match timeout(connection_timeout, serve_connection(&pool_state, stream)).await {
                 Ok(Err(StreamError::Decrypt(decrypt_error))) => {
-                    task_state.counters.record_decrypt_error(decrypt_error);
-                    if decrypt_error != DecryptError::Foreign {
-                        task_state.warn_key_mismatch(format_args!(
+                    pool_state.counters.record_decrypt_error(decrypt_error);
+                    if decrypt_error != DecryptError::UnknownProtocol {
+                        pool_state.warn_key_mismatch(format_args!(
                             "rejected gossip from {}: {decrypt_error}; all servers need the same `encrypt` key",
                             peer.ip().to_canonical()
                         ));
                     }
                 }
-                Ok(Err(StreamError::TooLarge)) => task_state.counters.record_oversized(),
+                Ok(Err(StreamError::TooLarge)) => pool_state.counters.record_oversized(),
                 // Closed, broken and slow connections are not counted.
                 _ => {}
             }

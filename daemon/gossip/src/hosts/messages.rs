@@ -12,14 +12,14 @@ use crate::wire::WireKey;
 
 /// A node's proof of identity.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Credentials {
+pub struct NodeCredentials {
     /// The node.
     pub node: NodeId,
     /// Its secret.
     pub secret: [u8; 16],
 }
 
-impl std::fmt::Debug for Credentials {
+impl std::fmt::Debug for NodeCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credentials").field("node", &self.node).finish_non_exhaustive()
     }
@@ -70,7 +70,8 @@ pub struct Probe {
     /// The host's gossip address.
     pub address: SocketAddr,
     /// The delay of each attempt, in milliseconds.
-    pub attempts_ms: Vec<u16>,
+    #[serde(rename = "attempts_ms")]
+    pub attempt_delays_ms: Vec<u16>,
     /// The timeout for all attempts together, in milliseconds.
     pub timeout_ms: u16,
 }
@@ -93,7 +94,7 @@ pub enum ProbeResult {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WitnessReport {
     /// The witness.
-    pub credentials: Credentials,
+    pub credentials: NodeCredentials,
     /// The probe's ID.
     pub id: u64,
     /// `None` when the witness could not make the attempt.

@@ -68,11 +68,11 @@ async fn server_role_requires_a_record_signed_with_a_root_key() {
     let [server, client, self_signed, impersonator] =
         [host("server").await, host("client").await, host("self-signed").await, host("impersonator").await];
     let genuine = record(&server, &root_key(1));
-    server.apply(credentials(&keys, genuine.clone())).await.unwrap();
-    client.apply(credentials(&keys, None)).await.unwrap();
-    self_signed.apply(credentials(&keys, record(&self_signed, &root_key(2)))).await.unwrap();
+    server.apply_credentials(credentials(&keys, genuine.clone())).await.unwrap();
+    client.apply_credentials(credentials(&keys, None)).await.unwrap();
+    self_signed.apply_credentials(credentials(&keys, record(&self_signed, &root_key(2)))).await.unwrap();
     let copy = ServerRecord { member: "impersonator".to_owned(), ..genuine.clone().unwrap() };
-    impersonator.apply(credentials(&keys, Some(copy))).await.unwrap();
+    impersonator.apply_credentials(credentials(&keys, Some(copy))).await.unwrap();
     for member in [&self_signed, &impersonator, &client] {
         wait_until(async || member.join(&[server.address()]).await).await;
     }
@@ -92,12 +92,12 @@ async fn server_role_requires_a_record_signed_with_a_root_key() {
 async fn pool_keys_derive_from_server_keys_and_members_cannot_change_them() {
     let (first, second) = (host("first").await, host("second").await);
     assert_ne!(server_gossip_key(7).for_host_pool(), server_gossip_key(7));
-    first.apply(credentials(&[server_gossip_key(7)], None)).await.unwrap();
+    first.apply_credentials(credentials(&[server_gossip_key(7)], None)).await.unwrap();
     for other_keys in [vec![], vec![server_gossip_key(8)]] {
-        second.apply(credentials(&other_keys, None)).await.unwrap();
+        second.apply_credentials(credentials(&other_keys, None)).await.unwrap();
         assert!(!second.join(&[first.address()]).await);
     }
-    second.apply(credentials(&[server_gossip_key(7), server_gossip_key(8)], None)).await.unwrap();
+    second.apply_credentials(credentials(&[server_gossip_key(7), server_gossip_key(8)], None)).await.unwrap();
     wait_until(async || second.join(&[first.address()]).await).await;
 
     let report = second.gossip().unwrap().keyring_install(&server_gossip_key(9).to_base64()).await.unwrap();
@@ -111,7 +111,7 @@ async fn host_unreachable_at_its_advertised_address_does_not_join() {
     let ((sockets, _), (_idle_sockets, advertised)) = (bind_sockets().await, bind_sockets().await);
     let behind_nat = host_on("behind-nat", sockets, advertised);
     for pool in [&member, &behind_nat] {
-        pool.apply(credentials(&[], None)).await.unwrap();
+        pool.apply_credentials(credentials(&[], None)).await.unwrap();
     }
     assert!(!behind_nat.join(&[member.address()]).await);
     assert_eq!(member.hosts(), []);

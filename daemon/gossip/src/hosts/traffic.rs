@@ -78,7 +78,7 @@ fn entry(number: u32) -> Entry {
     };
     let address = SocketAddr::from((Ipv4Addr::from(0x0a00_0001 + number), 4649));
     let identity = Identity { name: host.member_name(), address, generation: 1 };
-    Entry { identity, incarnation: 0, state: State::Alive, since: 0, version: (1, 0), tags: host.tags(None) }
+    Entry { identity, incarnation: 0, state: State::Alive, state_since: 0, tags_version: (1, 0), tags: host.tags(None) }
 }
 
 /// The acknowledgement of a ping.

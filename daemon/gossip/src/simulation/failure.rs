@@ -8,7 +8,7 @@ use crate::member::Status;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// `GOSSIP_ROUNDS` multiplies the seeds and the duration for longer runs.
-fn rounds() -> u64 {
+fn workload_multiplier() -> u64 {
     std::env::var("GOSSIP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
@@ -29,7 +29,7 @@ fn all_members_detect_a_failure_within_ten_seconds() {
     for (members, seeds) in [(3, 20), (5, 10), (50, 3)] {
         let mut longest = Duration::ZERO;
         let mut total = Duration::ZERO;
-        let seeds = seeds * rounds();
+        let seeds = seeds * workload_multiplier();
         for seed in 0..seeds {
             let elapsed = time_to_detect_failure(seed, members, 0.0);
             longest = longest.max(elapsed);
@@ -43,7 +43,7 @@ fn all_members_detect_a_failure_within_ten_seconds() {
 #[test]
 fn all_members_detect_a_failure_despite_packet_loss() {
     for (members, seeds) in [(3, 10), (20, 3)] {
-        for seed in 0..seeds * rounds() {
+        for seed in 0..seeds * workload_multiplier() {
             time_to_detect_failure(seed, members, 0.1);
         }
     }
@@ -54,7 +54,7 @@ fn no_false_failures_at_ten_percent_loss() {
     for (members, seconds) in [(3, 600), (50, 120)] {
         let mut sim = Simulation::with_joined_members(7, members);
         sim.loss_rate = 0.1;
-        sim.run_for(Duration::from_secs(seconds * rounds()));
+        sim.run_for(Duration::from_secs(seconds * workload_multiplier()));
         let suspicions: u64 = sim.hosts.iter().map(|host| host.core.suspicions()).sum();
         println!("{members} members, {seconds} s: {} packets, {suspicions} suspicions", sim.packet_count);
         assert!(suspicions > 0, "packet loss must cause suspicions");

@@ -19,7 +19,7 @@ use crate::wire::{Announcement, BroadcastKind, Entry, Request, Response, State, 
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn rounds() -> usize {
+fn workload_multiplier() -> usize {
     std::env::var("GOSSIP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
@@ -65,11 +65,11 @@ fn corrupt(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
 fn replayed_packet_is_counted_and_dropped() {
     let (mut sim, packets) = pool_with_recorded_packets();
     assert!(packets.len() > 50);
-    let before = sim.hosts[0].core.dropped();
+    let before = sim.hosts[0].core.dropped_packets();
     for packet in &packets {
         sim.with_core(0, |core, now| core.handle_packet(now, packet));
     }
-    let after = sim.hosts[0].core.dropped();
+    let after = sim.hosts[0].core.dropped_packets();
     assert_eq!((after.replayed - before.replayed) as usize, packets.len());
     // After a restart they are addressed to an earlier generation.
     sim.run_for(SECOND);
@@ -77,7 +77,7 @@ fn replayed_packet_is_counted_and_dropped() {
     for packet in &packets {
         sim.with_core(0, |core, now| core.handle_packet(now, packet));
     }
-    assert_eq!(sim.hosts[0].core.dropped().stale as usize, packets.len());
+    assert_eq!(sim.hosts[0].core.dropped_packets().stale as usize, packets.len());
     assert_eq!(sim.count_members(0, Status::Alive), 1);
 }
 
@@ -85,7 +85,7 @@ fn replayed_packet_is_counted_and_dropped() {
 fn random_and_corrupted_packets_are_counted_and_dropped() {
     let (mut sim, packets) = pool_with_recorded_packets();
     let mut rng = SmallRng::seed_from_u64(3);
-    for round in 0..20_000 * rounds() {
+    for round in 0..20_000 * workload_multiplier() {
         let packet = if round % 4 == 0 {
             let mut packet: Vec<u8> = (0..rng.random_range(0..200)).map(|_| rng.random()).collect();
             if let Some(kind) = packet.first_mut() {
@@ -101,7 +101,7 @@ fn random_and_corrupted_packets_are_counted_and_dropped() {
             sim.run_for(SECOND);
         }
     }
-    let dropped = sim.hosts[0].core.dropped();
+    let dropped = sim.hosts[0].core.dropped_packets();
     assert!(dropped.malformed > 100 && dropped.replayed > 10 && dropped.stale > 100, "{dropped:?}");
     // These packets are not authenticated, so corrupted names may have been added. One packet can hold only a few, and
     // they are detected as dead.
@@ -116,7 +116,7 @@ fn random_and_corrupted_packets_are_counted_and_dropped() {
 fn oversized_packets_are_counted_and_dropped() {
     let mut sim = Simulation::with_joined_members(22, 2);
     sim.with_core(0, |core, now| core.handle_packet(now, &[1; 1390]));
-    assert_eq!(sim.hosts[0].core.dropped().oversized, 1);
+    assert_eq!(sim.hosts[0].core.dropped_packets().oversized, 1);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn corrupted_requests_never_stop_a_member() {
         encode(&sim.hosts[0].core.handle_request(now, request)).unwrap()
     };
     let (mut decoded, mut rejected) = (0, 0);
-    for round in 0..5_000 * rounds() {
+    for round in 0..5_000 * workload_multiplier() {
         match decode::<Request>(&corrupt(&mut rng, &join)) {
             Some(request) => {
                 decoded += 1;
@@ -160,9 +160,9 @@ fn forged_identity(number: u32, generation: u64) -> Identity {
     Identity { name: format!("made-up-{number}").into(), address, generation }
 }
 
-fn forged_entry(number: u32, state: State, since: i64) -> Entry {
+fn forged_entry(number: u32, state: State, state_since: i64) -> Entry {
     let identity = forged_identity(number, 1);
-    Entry { identity, incarnation: 0, state, since, version: (1, 0), tags: Default::default() }
+    Entry { identity, incarnation: 0, state, state_since, tags_version: (1, 0), tags: Default::default() }
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn flood_of_forged_members_stops_at_the_limit() {
     let entries = (0..1000).map(|number| forged_entry(number, State::Alive, 0)).collect();
     sim.with_core(0, |core, now| core.handle_request(now, Request::Join { sender, entries }));
     assert_eq!(sim.hosts[0].core.table().len(), 100);
-    assert!(sim.hosts[0].core.dropped().overload >= 900);
+    assert!(sim.hosts[0].core.dropped_packets().overload >= 900);
     // They are detected as dead, which frees capacity for new members.
     sim.run_for(120 * SECOND);
     sim.start(1, &name(1));

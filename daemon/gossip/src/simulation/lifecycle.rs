@@ -186,7 +186,7 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
     sim.start(3, &name(1));
     sim.join(3, 0);
     sim.run_for(SECOND);
-    assert_eq!(sim.conflicts, [(3, address(1))]);
+    assert_eq!(sim.name_conflicts, [(3, address(1))]);
     for host in [0, 3] {
         let reported = sim.hosts[host].core.conflict().unwrap();
         assert!(reported.contains("10.0.0.2:4648") && reported.contains("10.0.0.4:4648"), "{reported}");
@@ -263,8 +263,15 @@ fn new_member_receives_thousands_of_entries_in_one_exchange() {
     let others = (2..5000).map(|host| {
         let identity = crate::identity::Identity { name: name(host).into(), address: address(host), generation: 5 };
         let tags = BTreeMap::from([("build".into(), "0.1.0".into())]);
-        let (incarnation, version) = (0, (5, 0));
-        crate::wire::Entry { identity, incarnation, state: crate::wire::State::Alive, since: now.wall.0, version, tags }
+        let (incarnation, tags_version) = (0, (5, 0));
+        crate::wire::Entry {
+            identity,
+            incarnation,
+            state: crate::wire::State::Alive,
+            state_since: now.wall.0,
+            tags_version,
+            tags,
+        }
     });
     let response = crate::wire::Response::Entries { entries: others.collect() };
     let bytes = crate::wire::encode(&response).unwrap();

@@ -10,8 +10,8 @@ use nomadd_runtime::Runtime;
 
 /// Port 0 on a loopback address unique to this test, so that a released port stays free.
 pub fn unique_address() -> SocketAddr {
-    static LAST: AtomicU16 = AtomicU16::new(0);
-    let [high, low] = LAST.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    static NEXT_HOST_NUMBER: AtomicU16 = AtomicU16::new(0);
+    let [high, low] = NEXT_HOST_NUMBER.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     ([127, 20, high, low], 0).into()
 }
 

@@ -147,7 +147,7 @@ async fn join_reports_the_kind_of_key_mismatch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_traffic_is_counted_by_kind_and_ignored() {
+async fn invalid_traffic_is_counted_by_kind_and_ignored() {
     let mut config_a = config("a");
     config_a.keyring = keyring_with(&generate_key().unwrap());
     let a = start(config_a).await;
@@ -158,7 +158,7 @@ async fn foreign_traffic_is_counted_by_kind_and_ignored() {
     }
     wait_until("datagrams are counted", || {
         let dropped = a.stats().dropped;
-        (dropped.foreign, dropped.unencrypted, dropped.wrong_key, dropped.oversized) == (2, 1, 1, 1)
+        (dropped.unknown_protocol, dropped.unencrypted, dropped.wrong_key, dropped.oversized) == (2, 1, 1, 1)
     })
     .await;
     // HTTP at the gossip port.
@@ -172,6 +172,6 @@ async fn foreign_traffic_is_counted_by_kind_and_ignored() {
     .await
     .unwrap();
     assert!(response.is_empty());
-    wait_until("the connection is counted", || a.stats().dropped.foreign == 3).await;
+    wait_until("the connection is counted", || a.stats().dropped.unknown_protocol == 3).await;
     assert_eq!(a.members().len(), 1);
 }

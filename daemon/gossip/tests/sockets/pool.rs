@@ -143,9 +143,9 @@ async fn failed_joins_report_the_cause() {
     assert!(matches!(errors[1], ("no such name", JoinError::Resolve { .. })), "{errors:?}");
     assert_eq!(errors.len(), 3);
 
-    let foreign_listener = std::net::TcpListener::bind(unique_address()).unwrap();
-    let targets = [foreign_listener.local_addr().unwrap().to_string()];
-    let closer = std::thread::spawn(move || foreign_listener.accept().unwrap().0.peek(&mut [0]).unwrap());
+    let non_gossip_listener = std::net::TcpListener::bind(unique_address()).unwrap();
+    let targets = [non_gossip_listener.local_addr().unwrap().to_string()];
+    let closer = std::thread::spawn(move || non_gossip_listener.accept().unwrap().0.peek(&mut [0]).unwrap());
     let (_, error) = &a.join(&targets).await.errors[0];
     assert!(error.to_string().contains("is it the port of `ports.serf`?"), "{error}");
     closer.join().unwrap();

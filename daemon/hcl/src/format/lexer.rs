@@ -43,7 +43,7 @@ impl Token<'_> {
     }
 
     /// 1 if it opens a bracket, -1 if it closes one.
-    pub fn nesting(&self) -> isize {
+    pub fn nesting_delta(&self) -> isize {
         match (self.kind, self.text) {
             (Kind::SequenceStart, _) | (Kind::Symbol, "{" | "[" | "(") => 1,
             (Kind::SequenceEnd, _) | (Kind::Symbol, "}" | "]" | ")") => -1,
@@ -112,10 +112,10 @@ fn hcl1_string_length(text: &str) -> usize {
 /// The length of an HCL1 heredoc, up to the end of its closing line.
 fn hcl1_heredoc_length(text: &str) -> usize {
     let mut lines = text.split_inclusive('\n');
-    let head = lines.next().unwrap_or_default();
-    let tag = head[2..].strip_prefix('-').unwrap_or(&head[2..]).trim();
+    let opening_line = lines.next().unwrap_or_default();
+    let tag = opening_line[2..].strip_prefix('-').unwrap_or(&opening_line[2..]).trim();
     let body: usize = lines.take_while(|line| line.trim() != tag).map(str::len).sum();
-    head.len() + body + line_length(&text[head.len() + body..])
+    opening_line.len() + body + line_length(&text[opening_line.len() + body..])
 }
 
 impl<'a> Lexer<'a> {
@@ -152,9 +152,9 @@ impl<'a> Lexer<'a> {
                 }
                 _ if rest.starts_with("<<") && is_hcl1 => self.emit(Kind::Word, hcl1_heredoc_length(rest)),
                 _ if rest.starts_with("<<") => {
-                    let head = &rest[..line_length(rest)];
-                    self.emit(Kind::TextStart, head.len());
-                    self.lex_text(Some(head[2..].strip_prefix('-').unwrap_or(&head[2..])));
+                    let opening_line = &rest[..line_length(rest)];
+                    self.emit(Kind::TextStart, opening_line.len());
+                    self.lex_text(Some(opening_line[2..].strip_prefix('-').unwrap_or(&opening_line[2..])));
                 }
                 '}' if in_sequence && braces == 0 => return self.emit(Kind::SequenceEnd, 1),
                 '~' if in_sequence && rest.starts_with("~}") => return self.emit(Kind::SequenceEnd, 2),

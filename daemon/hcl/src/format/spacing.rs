@@ -36,7 +36,9 @@ fn is_separated(previous: Option<&Token<'_>>, token: &Token<'_>, next: &Token<'_
     if token.is_symbol(",") || (is_word && token.text == "in" && previous.is_some_and(|name| name.kind == Kind::Word)) {
         return true;
     }
-    if token.is_symbol("!") || (next.is_symbol("[") && (is_word || token.kind == Kind::Number || token.nesting() < 0)) {
+    if token.is_symbol("!")
+        || (next.is_symbol("[") && (is_word || token.kind == Kind::Number || token.nesting_delta() < 0))
+    {
         return false;
     }
     if token.is_symbol("-") {
@@ -49,6 +51,6 @@ fn is_separated(previous: Option<&Token<'_>>, token: &Token<'_>, next: &Token<'_
         (Kind::SequenceStart, _) => next.is_symbol("{"),
         (_, Kind::SequenceEnd) => token.is_symbol("}"),
         (Kind::SequenceEnd, _) => false,
-        _ => token.nesting() <= 0 && next.nesting() >= 0,
+        _ => token.nesting_delta() <= 0 && next.nesting_delta() >= 0,
     }
 }

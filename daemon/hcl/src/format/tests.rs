@@ -18,7 +18,7 @@ fn indents_blocks_and_aligns_adjacent_values_and_comments() {
 }
 
 #[test]
-fn expressions_get_canonical_spacing() {
+fn expressions_get_the_spacing_of_nomad_fmt() {
     for (input, expected) in [
         ("[ 1,-2 ,a -3, ! b ]", "[1, -2, a - 3, !b]"),
         ("f ( a . b [ 0 ] , c ... )", "f(a.b[0], c...)"),

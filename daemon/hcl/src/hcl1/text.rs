@@ -13,14 +13,14 @@ impl Parser<'_> {
         let mut braces = 0_usize;
         loop {
             let Some(c) = self.peek() else {
-                return self.problem(opened_at, "Unterminated string", "this string is never closed");
+                return self.error_at(opened_at, "Unterminated string", "this string is never closed");
             };
             let offset = self.pos;
             self.pos += c.len_utf8();
             match c {
                 '"' if braces == 0 => return Ok(text),
                 '\n' if braces == 0 => {
-                    return self.problem(opened_at, "Unterminated string", "this string is not closed on its line");
+                    return self.error_at(opened_at, "Unterminated string", "this string is not closed on its line");
                 }
                 '\\' if braces == 0 => {
                     text.push(self.escape(offset)?);
@@ -36,7 +36,7 @@ impl Parser<'_> {
 
     /// Reads an escape sequence, given the offset of its backslash.
     fn escape(&mut self, offset: usize) -> ParseResult<char> {
-        let Some(c) = self.peek() else { return self.invalid(offset, "this escape sequence is incomplete") };
+        let Some(c) = self.peek() else { return self.syntax_error_at(offset, "this escape sequence is incomplete") };
         self.pos += c.len_utf8();
         let digits = match (c, self.grammar) {
             ('n', _) => return Ok('\n'),
@@ -52,7 +52,7 @@ impl Parser<'_> {
             ('U', _) => 8,
             _ => {
                 let printable = c.escape_debug();
-                return self.invalid(
+                return self.syntax_error_at(
                     offset,
                     format_args!("\\{printable} is not a valid escape sequence; write \\\\ for a backslash"),
                 );
@@ -60,7 +60,7 @@ impl Parser<'_> {
         };
         let code = self.rest().get(..digits).and_then(|hex| u32::from_str_radix(hex, 16).ok());
         let Some(escaped) = code.and_then(char::from_u32) else {
-            return self.invalid(
+            return self.syntax_error_at(
                 offset,
                 format_args!("\\{c} must be followed by {digits} hexadecimal digits that encode a character"),
             );
@@ -74,11 +74,11 @@ impl Parser<'_> {
         let opened_at = self.pos;
         let rest = &self.rest()[2..];
         let (indented, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
-        let (head, mut body) = rest.split_once('\n').unwrap_or((rest, ""));
-        let tag = head.trim();
+        let (opening_line, mut body) = rest.split_once('\n').unwrap_or((rest, ""));
+        let tag = opening_line.trim();
         let is_word = tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
         if tag.is_empty() || (self.grammar == Grammar::Data && !is_word) {
-            return self.problem(
+            return self.error_at(
                 opened_at,
                 "Invalid heredoc",
                 "<< must be followed by the heredoc's delimiter, such as EOF",
@@ -101,6 +101,6 @@ impl Parser<'_> {
             lines.push(line.trim_end_matches('\r'));
             body = next;
         }
-        self.problem(opened_at, "Unterminated heredoc", format_args!("this heredoc has no closing {tag} line"))
+        self.error_at(opened_at, "Unterminated heredoc", format_args!("this heredoc has no closing {tag} line"))
     }
 }

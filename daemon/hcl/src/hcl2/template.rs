@@ -10,12 +10,12 @@ use hcl::edit::Span as _;
 use hcl::edit::template::{Directive, Element, ForDirective, IfDirective, Interpolation, Strip, Template};
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use super::Lowerer;
+use super::TreeBuilder;
 use crate::diagnostic::ParseResult;
 use crate::tree::{Kind, Part, TemplateFor};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum TemplateStyle {
     Quoted,
     Heredoc,
     IndentedHeredoc,
@@ -24,7 +24,7 @@ pub(super) enum Form {
 /// An element of a flattened template.
 enum Segment<'e> {
     Text(String),
-    Value(&'e Interpolation, Option<std::ops::Range<usize>>),
+    Interpolation(&'e Interpolation, Option<std::ops::Range<usize>>),
     If(&'e IfDirective),
     Else(Strip),
     EndIf(Strip),
@@ -36,7 +36,7 @@ impl Segment<'_> {
     fn strip(&self) -> Strip {
         match self {
             Self::Text(_) => Strip::None,
-            Self::Value(value, _) => value.strip,
+            Self::Interpolation(value, _) => value.strip,
             Self::If(directive) => directive.if_expr.strip,
             Self::For(directive) => directive.for_expr.strip,
             Self::Else(strip) | Self::EndIf(strip) | Self::EndFor(strip) => *strip,
@@ -44,15 +44,15 @@ impl Segment<'_> {
     }
 }
 
-impl Lowerer<'_> {
-    pub(super) fn template(&self, template: &Template, form: Form) -> ParseResult<Kind> {
+impl TreeBuilder<'_> {
+    pub(super) fn template(&self, template: &Template, style: TemplateStyle) -> ParseResult<Kind> {
         let mut segments = Vec::new();
-        self.flatten(template, form, &mut segments);
-        if let [Segment::Value(value, range)] = &*segments {
+        self.flatten(template, style, &mut segments);
+        if let [Segment::Interpolation(value, range)] = &*segments {
             return Ok(self.interpolation(value, range.clone())?.kind);
         }
         strip(&mut segments);
-        if form == Form::IndentedHeredoc {
+        if style == TemplateStyle::IndentedHeredoc {
             unindent(&mut segments);
         }
         let mut segments = segments.into_iter();
@@ -64,10 +64,10 @@ impl Lowerer<'_> {
         }
     }
 
-    fn flatten<'e>(&self, template: &'e Template, form: Form, segments: &mut Vec<Segment<'e>>) {
+    fn flatten<'e>(&self, template: &'e Template, style: TemplateStyle, segments: &mut Vec<Segment<'e>>) {
         for element in template {
             match element {
-                Element::Literal(text) if form == Form::Quoted => {
+                Element::Literal(text) if style == TemplateStyle::Quoted => {
                     segments.push(Segment::Text(text.as_str().to_owned()))
                 }
                 // Use the source text, because hcl-rs has already removed the indent by different rules.
@@ -75,20 +75,20 @@ impl Lowerer<'_> {
                     let raw = self.slice(text.span()).replace("$${", "${").replace("%%{", "%{");
                     segments.extend(raw.split_inclusive('\n').map(|line| Segment::Text(line.to_owned())));
                 }
-                Element::Interpolation(value) => segments.push(Segment::Value(value, value.span())),
+                Element::Interpolation(value) => segments.push(Segment::Interpolation(value, value.span())),
                 Element::Directive(directive) => match &**directive {
                     Directive::If(directive) => {
                         segments.push(Segment::If(directive));
-                        self.flatten(&directive.if_expr.template, form, segments);
+                        self.flatten(&directive.if_expr.template, style, segments);
                         if let Some(else_branch) = &directive.else_expr {
                             segments.push(Segment::Else(else_branch.strip));
-                            self.flatten(&else_branch.template, form, segments);
+                            self.flatten(&else_branch.template, style, segments);
                         }
                         segments.push(Segment::EndIf(directive.endif_expr.strip));
                     }
                     Directive::For(directive) => {
                         segments.push(Segment::For(directive));
-                        self.flatten(&directive.for_expr.template, form, segments);
+                        self.flatten(&directive.for_expr.template, style, segments);
                         segments.push(Segment::EndFor(directive.endfor_expr.strip));
                     }
                 },
@@ -104,9 +104,10 @@ impl Lowerer<'_> {
         range: Option<std::ops::Range<usize>>,
     ) -> ParseResult<crate::tree::Expression> {
         let mut expression = self.expression(&value.expr)?;
-        let bare =
+        let is_plain_reference =
             matches!(value.expr, hcl::edit::expr::Expression::Variable(_) | hcl::edit::expr::Expression::Traversal(_));
-        if let (true, Strip::None, Kind::Reference(reference)) = (bare, value.strip, &mut expression.kind) {
+        if let (true, Strip::None, Kind::Reference(reference)) = (is_plain_reference, value.strip, &mut expression.kind)
+        {
             let source_text = self.slice(range);
             if source_text.starts_with("${") && source_text.ends_with('}') {
                 reference.text = Arc::from(source_text);
@@ -128,7 +129,7 @@ impl Lowerer<'_> {
                     _ if text.is_empty() => {}
                     _ => parts.push(Part::Text(text)),
                 },
-                Segment::Value(value, range) => parts.push(Part::Value(self.interpolation(value, range)?)),
+                Segment::Interpolation(value, range) => parts.push(Part::Value(self.interpolation(value, range)?)),
                 Segment::If(directive) => {
                     let condition = self.expression(&directive.if_expr.cond_expr)?;
                     let (then_parts, end) = self.parts(segments)?;

@@ -7,11 +7,11 @@ use nomadd_model::SharedStr;
 
 use super::Authorization;
 use crate::error::ApiError;
-use crate::route::{Access, AnyOf};
+use crate::route::{Access, AnyOfCapabilities};
 
 /// The object that a request refers to.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Subject {
+pub(crate) struct RequestedObject {
     /// The namespace of the query, or of the object in the path.
     pub namespace: SharedStr,
     /// The job of that object.
@@ -25,18 +25,18 @@ pub(crate) fn denied(required: impl Display) -> ApiError {
     ApiError::forbidden(format!("Permission denied: this needs {required}"))
 }
 
-pub(super) fn describe_capabilities(capabilities: AnyOf) -> String {
+pub(super) fn describe_capabilities(capabilities: AnyOfCapabilities) -> String {
     let names: Vec<&str> = capabilities.iter().map(|capability| capability.as_str()).collect();
     format!("the capability {}", names.join(" or "))
 }
 
-pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) -> Result<(), ApiError> {
-    let (acl, Subject { namespace, job, name }) = (&*caller.acl, subject);
+pub(crate) fn decide(rule: Access, requested_object: &RequestedObject, caller: &Authorization) -> Result<(), ApiError> {
+    let (acl, RequestedObject { namespace, job, name }) = (&*caller.acl, requested_object);
     let require_that =
         |allowed: bool, required: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(required)) };
     let require_level =
         |allowed, block: &str, level| require_that(allowed, format_args!("{block} {{ policy = \"{level}\" }}"));
-    let require_in_any_namespace = |capabilities: AnyOf| {
+    let require_in_any_namespace = |capabilities: AnyOfCapabilities| {
         let allowed = capabilities.iter().any(|capability| acl.allows_in_any_namespace(*capability));
         require_that(allowed, format_args!("{}", describe_capabilities(capabilities)))
     };
@@ -50,7 +50,7 @@ pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) ->
             caller.require(namespace, capabilities)
         }
         Access::Services if acl.workload().is_some() => Ok(()),
-        Access::Services => decide(Access::List(&[Capability::ReadJob]), subject, caller),
+        Access::Services => decide(Access::List(&[Capability::ReadJob]), requested_object, caller),
         Access::AllocationData
             if acl.workload().is_some_and(|workload_identity| is_same_job(workload_identity, namespace, job)) =>
         {

@@ -5,14 +5,18 @@ use nomadd_model::spec::{Job, TaskGroup, VolumeRequest};
 
 use super::{Authorization, denied};
 use crate::error::ApiError;
-use crate::route::AnyOf;
+use crate::route::AnyOfCapabilities;
 
 /// The maximum number of names that are checked against a token's rules for one indexed host volume: one whose source
 /// contains the allocation index, and so names another volume for each allocation.
 const MAX_INDEXED_VOLUMES: i64 = 50_000;
 
 /// Rejects a job that the caller may not submit. Its namespace must be filled in.
-pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: AnyOf) -> Result<(), ApiError> {
+pub(crate) fn authorize_job(
+    caller: &Authorization,
+    job: &Job,
+    capabilities: AnyOfCapabilities,
+) -> Result<(), ApiError> {
     if caller.acl.is_management() {
         return Ok(());
     }
@@ -24,7 +28,7 @@ pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: Any
         }
         for (name, volume) in group.volumes.iter().flatten() {
             if volume.create.is_some() {
-                let needed: AnyOf =
+                let needed: AnyOfCapabilities =
                     if volume.is_csi() { &[Capability::CsiWriteVolume] } else { &[Capability::HostVolumeCreate] };
                 caller.require(namespace, needed)?;
             }

@@ -8,7 +8,7 @@ use axum::http::Response;
 use futures_util::{StreamExt as _, stream};
 use hyper::body::Body as _;
 
-use super::{Authorization, Subject, authenticate, decide};
+use super::{Authorization, RequestedObject, authenticate, decide};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::route::Access;
@@ -20,13 +20,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct PermissionGuard {
     app: App,
     rule: Access,
-    subject: Subject,
+    requested_object: RequestedObject,
     caller: Authorization,
 }
 
 impl PermissionGuard {
-    pub(super) fn new(app: &App, rule: Access, subject: Subject, caller: &Authorization) -> Self {
-        Self { app: app.clone(), rule, subject, caller: caller.clone() }
+    pub(super) fn new(app: &App, rule: Access, requested_object: RequestedObject, caller: &Authorization) -> Self {
+        Self { app: app.clone(), rule, requested_object, caller: caller.clone() }
     }
 
     /// Checks the permission again.
@@ -40,7 +40,7 @@ impl PermissionGuard {
             Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
                 Err(ApiError::forbidden("Permission denied: the token's policies have changed; repeat the request"))
             }
-            rule => decide(rule, &self.subject, &current),
+            rule => decide(rule, &self.requested_object, &current),
         }
     }
 

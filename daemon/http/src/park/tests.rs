@@ -14,7 +14,7 @@ use super::*;
 /// A connection to a server whose queries each wait for a permit and report how often they were started.
 struct TestConnection {
     socket: DuplexStream,
-    gate: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     handler_calls: Arc<AtomicUsize>,
     server_task: JoinHandle<()>,
 }
@@ -22,14 +22,14 @@ struct TestConnection {
 impl TestConnection {
     fn new(buffer_size: usize) -> Self {
         let (socket, server_end) = tokio::io::duplex(buffer_size);
-        let (gate, handler_calls) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (shared_gate, count) = (Arc::clone(&gate), Arc::clone(&handler_calls));
+        let (permits, handler_calls) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+        let (shared_permits, count) = (Arc::clone(&permits), Arc::clone(&handler_calls));
         let handler = move |request: Request<Incoming>, park_handle: Option<ParkHandle>| {
-            let (gate, count) = (Arc::clone(&shared_gate), Arc::clone(&count));
+            let (permits, count) = (Arc::clone(&shared_permits), Arc::clone(&count));
             async move {
                 let attempt = count.fetch_add(1, Ordering::Relaxed) + 1;
                 let is_replay = park_handle.as_ref().is_some_and(|park_handle| park_handle.deadline.is_some());
-                let wait = async move { gate.acquire().await.unwrap().forget() };
+                let wait = async move { permits.acquire().await.unwrap().forget() };
                 if let Some(park_handle) = park_handle.filter(|_| !is_replay) {
                     park_handle.wait_or_park(Instant::now(), Box::pin(wait)).await;
                 }
@@ -40,7 +40,7 @@ impl TestConnection {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(30));
         let server_task = tokio::spawn(serve(server_end, http, handler));
-        Self { socket, gate, handler_calls, server_task }
+        Self { socket, permits, handler_calls, server_task }
     }
     async fn send(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_parked_query_is_replayed_and_the_connection_stays_usable() {
         connection.send(QUERY).await;
         connection.run_until_idle().await;
         assert_eq!(connection.handler_calls.load(Ordering::Relaxed), 2 * round - 1, "the query must still be parked");
-        connection.gate.add_permits(1);
+        connection.permits.add_permits(1);
         assert_eq!(connection.read_response().await, format!("{} /v1/job/a?index=7&wait=9s me", 2 * round));
     }
 }
@@ -89,7 +89,7 @@ async fn pipelined_responses_arrive_in_order() {
     connection.run_until_idle().await;
     connection.send("rth HTTP/1.1\r\nHost: h\r\n\r\n").await;
     connection.run_until_idle().await;
-    connection.gate.add_permits(1);
+    connection.permits.add_permits(1);
     assert!(connection.read_response().await.ends_with("/v1/job/a?index=7&wait=9s me"));
     assert!(connection.read_response().await.ends_with("/third "));
     assert!(connection.read_response().await.ends_with("/fourth "));
@@ -107,7 +107,7 @@ async fn an_unflushed_response_survives_parking_of_the_next_request() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
-    connection.gate.add_permits(1);
+    connection.permits.add_permits(1);
     let mut received = Vec::new();
     while received.iter().filter(|byte| **byte == b'x').count() < 2000 {
         received.push(reader.read_u8().await.unwrap());
@@ -124,7 +124,7 @@ async fn a_disconnect_cancels_the_parked_request() {
     connection.run_until_idle().await;
     drop(connection.socket);
     connection.server_task.await.unwrap();
-    assert_eq!(Arc::strong_count(&connection.gate), 1, "the parked future must be dropped");
+    assert_eq!(Arc::strong_count(&connection.permits), 1, "the parked future must be dropped");
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::resource::namespaces::index_response;
-use crate::response::{self, ApiResult, Meta};
+use crate::response::{self, ApiResult, QueryMeta};
 use crate::{blocking, forward};
 
 /// A write request with its body, which is retained in case it must be forwarded to the authoritative region.
@@ -92,7 +92,11 @@ impl<'a> WriteRequest<'a> {
 }
 
 /// Blocks as requested, then returns the state for a read of the ACL tables.
-async fn read(app: &App, req: &ApiRequest, tables: &'static [Table]) -> Result<(Meta, Arc<State>), ApiError> {
+async fn wait_and_read(
+    app: &App,
+    req: &ApiRequest,
+    tables: &'static [Table],
+) -> Result<(QueryMeta, Arc<State>), ApiError> {
     acl::require_enabled(app.server()?)?;
     req.require_get()?;
     blocking::wait_for_change(app, req, tables).await

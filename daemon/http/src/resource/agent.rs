@@ -32,7 +32,7 @@ pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
 /// `GET /v1/agent/health`; 500 if the requested server or client is unhealthy.
 pub async fn health(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    let kind = req.text("type");
+    let kind = req.parameter_or_empty("type");
     if !matches!(kind, "" | "server" | "client") {
         return Err(ApiError::bad_request(format!("unknown type {kind:?}; server or client is expected")));
     }
@@ -122,7 +122,7 @@ pub async fn join(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn force_leave(app: &App, req: ApiRequest) -> ApiResult {
     req.require_put()?;
     let (server, caller) = (app.server()?, app.caller(&req)?);
-    match req.text("node") {
+    match req.parameter_or_empty("node") {
         "" => Err(ApiError::bad_request("missing node to force leave")),
         // As in Nomad, an unknown name is not an error, since that server is already not a member. Without gossip
         // (`cluster` is `None`) there are no members.
@@ -212,7 +212,7 @@ pub async fn pprof(app: &App, req: ApiRequest) -> ApiResult {
 /// `GET /v1/agent/monitor`: streams the log, as frames or plain text.
 pub async fn monitor(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    let level = match req.text("log_level") {
+    let level = match req.parameter_or_empty("log_level") {
         "" => Level::Info,
         text => Level::parse(text).ok_or_else(|| ApiError::bad_request(format!("Unknown log level: {text}")))?,
     };

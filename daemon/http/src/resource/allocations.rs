@@ -9,7 +9,7 @@ use nomadd_server::allocations::{self, StopOptions};
 use nomadd_state::{State, Table, WatchKey};
 
 use crate::app::App;
-use crate::authorize::Scope;
+use crate::authorize::NamespaceFilter;
 use crate::blocking;
 use crate::cache::{Cacheable, IndexedCache};
 use crate::error::ApiError;
@@ -34,8 +34,8 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let selector = Selector {
         paging: Paging::from_request(&req)?,
-        prefix: ids::parse_prefix(req.text("prefix"), "alloc")?,
-        scope: req.scope(),
+        prefix: ids::parse_prefix(req.parameter_or_empty("prefix"), "alloc")?,
+        namespace_filter: req.namespace_filter(),
     };
     let parts = requested_parts(&req)?;
     if app.server()?.state().allocation_count() > STREAMING_THRESHOLD {
@@ -79,7 +79,7 @@ fn stream_stubs(
 struct Selector {
     paging: Paging,
     prefix: String,
-    scope: Scope,
+    namespace_filter: NamespaceFilter,
 }
 
 /// The sort key: the create index (0 when sorting by ID) and the ID.
@@ -127,7 +127,7 @@ impl Selector {
         found.extend(
             state
                 .allocations_by_prefix(&self.prefix)
-                .filter(|allocation| self.scope.includes(&allocation.namespace))
+                .filter(|allocation| self.namespace_filter.includes(&allocation.namespace))
                 .map(|allocation| (if by_id { 0 } else { allocation.create_index }, allocation.id)),
         );
         found.sort_unstable();
@@ -140,8 +140,8 @@ impl Selector {
         self.paging.page(
             found.into_iter(),
             |key| *key,
-            |(index, id)| ids::format_token(by_id, *index, id),
-            |token| ids::parse_token(by_id, token),
+            |(index, id)| ids::format_page_token(by_id, *index, id),
+            |token| ids::parse_page_token(by_id, token),
             |paging, (_, id)| match state.allocation(*id) {
                 Some(allocation) => paging.matches_filter(&**allocation, nomadd_model::Allocation::FIELDS),
                 None => Ok(false),
@@ -240,7 +240,7 @@ mod tests {
     const PARTS: AllocationParts = AllocationParts { resources: false, task_states: true };
 
     fn selector() -> Selector {
-        Selector { paging: Paging::default(), prefix: String::new(), scope: Scope::all() }
+        Selector { paging: Paging::default(), prefix: String::new(), namespace_filter: NamespaceFilter::all() }
     }
 
     #[test]

@@ -25,15 +25,15 @@ impl From<RequestError> for ApiError {
 
 /// Parses the ID of an allocation on this node. A malformed ID is a 404, like an unknown one.
 fn parse_allocation_id(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationId, ApiError> {
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     app.client_for_allocation(id)?;
     id.parse().map_err(|_| ApiError::unknown_allocation(id))
 }
 
 /// Rejects a request for a node other than this one.
 pub(super) fn require_local_node(app: &App, req: &ApiRequest) -> Result<(), ApiError> {
-    app.check_region(req.text("region"))?;
-    require_local_node_id(app, req.text("node_id"))
+    app.check_region(req.parameter_or_empty("region"))?;
+    require_local_node_id(app, req.parameter_or_empty("node_id"))
 }
 
 fn require_local_node_id(app: &App, id: &str) -> Result<(), ApiError> {
@@ -99,7 +99,7 @@ pub async fn metadata(app: &App, mut req: ApiRequest) -> ApiResult {
 fn remote_node(app: &App, req: &ApiRequest, node: &str) -> Option<NodeId> {
     let id: NodeId = Some(node).filter(|node| !node.is_empty())?.parse().ok()?;
     let is_local = app.client.as_ref().is_some_and(|client| client.node_id() == id);
-    (!is_local && app.forwarder.is_some() && req.text("node_id").is_empty()).then_some(id)
+    (!is_local && app.forwarder.is_some() && req.parameter_or_empty("node_id").is_empty()).then_some(id)
 }
 
 fn error_status(error: &MetadataError) -> StatusCode {
@@ -115,7 +115,7 @@ fn metadata_response(req: &ApiRequest, metadata: Metadata) -> ApiResult {
 pub async fn allocation_stats(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let id = parse_allocation_id(app, &req, id)?;
-    let task = Some(req.text("task")).filter(|task| !task.is_empty());
+    let task = Some(req.parameter_or_empty("task")).filter(|task| !task.is_empty());
     response::json(&req, &app.client()?.allocation_stats(id, task).await?)
 }
 

@@ -18,14 +18,14 @@ use crate::{ids, view};
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::parse_prefix(req.text("prefix"), "deployment")?;
+    let prefix = ids::parse_prefix(req.parameter_or_empty("prefix"), "deployment")?;
     let by_id = !prefix.is_empty();
-    let scope = req.scope();
+    let namespace_filter = req.namespace_filter();
     blocking::list(app, &req, "deployments", &[Table::Deployments], |state| {
         let mut found: Vec<_> = state
             .deployments()
             .filter(|deployment| ids::has_prefix(&deployment.id.0, &prefix))
-            .filter(|deployment| scope.includes(&deployment.namespace))
+            .filter(|deployment| namespace_filter.includes(&deployment.namespace))
             .collect();
         if !by_id {
             found.sort_by_key(|deployment| (deployment.create_index, deployment.id));
@@ -33,8 +33,8 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         let page = paging.page(
             found.into_iter(),
             |deployment| (if by_id { 0 } else { deployment.create_index }, deployment.id),
-            |deployment| ids::format_token(by_id, deployment.create_index, deployment.id),
-            |token| ids::parse_token(by_id, token),
+            |deployment| ids::format_page_token(by_id, deployment.create_index, deployment.id),
+            |token| ids::parse_page_token(by_id, token),
             |paging, deployment| paging.matches_filter(&***deployment, nomadd_model::Deployment::FIELDS),
             |deployment| nomadd_model::Deployment::clone(deployment),
         )?;

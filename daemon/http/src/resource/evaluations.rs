@@ -13,7 +13,7 @@ use crate::response::{self, ApiResult};
 use crate::{ids, view};
 
 /// `GET` and `DELETE /v1/evaluations`.
-pub async fn collection(app: &App, mut req: ApiRequest) -> ApiResult {
+pub async fn list_or_delete(app: &App, mut req: ApiRequest) -> ApiResult {
     if req.method == axum::http::Method::DELETE {
         let request: EvalDeleteRequest = req.json().await?;
         let ids = select_for_deletion(&app.server()?.state(), &req.namespace(), &request)?;
@@ -59,7 +59,7 @@ fn is_in_namespace(namespace: &str, evaluation: &Evaluation) -> bool {
 async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::parse_prefix(req.text("prefix"), "eval")?;
+    let prefix = ids::parse_prefix(req.parameter_or_empty("prefix"), "eval")?;
     let by_id = !prefix.is_empty();
     blocking::list(app, &req, "evaluations", &[Table::Evaluations], |state| {
         let mut found = matching_evaluations(state, &req, &prefix);
@@ -69,8 +69,8 @@ async fn list(app: &App, req: ApiRequest) -> ApiResult {
         let page = paging.page(
             found.into_iter(),
             |evaluation| (if by_id { 0 } else { evaluation.create_index }, evaluation.id),
-            |evaluation| ids::format_token(by_id, evaluation.create_index, evaluation.id),
-            |token| ids::parse_token(by_id, token),
+            |evaluation| ids::format_page_token(by_id, evaluation.create_index, evaluation.id),
+            |token| ids::parse_page_token(by_id, token),
             |paging, evaluation| paging.matches_filter(&***evaluation, Evaluation::FIELDS),
             |evaluation| Evaluation::clone(evaluation),
         )?;
@@ -81,11 +81,12 @@ async fn list(app: &App, req: ApiRequest) -> ApiResult {
 
 /// The evaluations of a request's namespace, job, status and prefix, by id.
 fn matching_evaluations<'a>(state: &'a State, req: &ApiRequest, prefix: &str) -> Vec<&'a std::sync::Arc<Evaluation>> {
-    let (scope, job, status) = (req.scope(), req.text("job"), req.text("status"));
+    let (namespace_filter, job, status) =
+        (req.namespace_filter(), req.parameter_or_empty("job"), req.parameter_or_empty("status"));
     state
         .evaluations()
         .filter(|evaluation| ids::has_prefix(&evaluation.id.0, prefix))
-        .filter(|evaluation| scope.includes(&evaluation.namespace))
+        .filter(|evaluation| namespace_filter.includes(&evaluation.namespace))
         .filter(|evaluation| job.is_empty() || evaluation.job_id == job)
         .filter(|evaluation| status.is_empty() || evaluation.status.as_str() == status)
         .collect()
@@ -95,7 +96,7 @@ fn matching_evaluations<'a>(state: &'a State, req: &ApiRequest, prefix: &str) ->
 pub async fn count(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::parse_prefix(req.text("prefix"), "eval")?;
+    let prefix = ids::parse_prefix(req.parameter_or_empty("prefix"), "eval")?;
     let (meta, count) = blocking::query(app, &req, &[WatchKey::Table(Table::Evaluations)], |state| {
         let mut count = 0;
         for evaluation in matching_evaluations(state, &req, &prefix) {

@@ -35,8 +35,8 @@ enum StreamState {
 /// `GET /v1/event/stream`.
 pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
-    let start_index = match req.text("index") {
+    app.check_region(req.parameter_or_empty("region"))?;
+    let start_index = match req.parameter_or_empty("index") {
         "" => 0,
         text => text
             .parse()

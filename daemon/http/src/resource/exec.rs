@@ -63,16 +63,17 @@ api_struct! {
 
 /// `GET /v1/client/allocation/ID/exec`.
 pub async fn exec(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let command = serde_json::from_str(req.text("command"))
+    let command = serde_json::from_str(req.parameter_or_empty("command"))
         .map_err(|error| ApiError::bad_request(format!("command must be a JSON array of strings: {error}")));
     open_session(app, req, id.to_owned(), move |_, _, _| command).await
 }
 
 /// `GET /v1/job/ID/action`: an exec session whose command is in the allocation's version of the job.
 pub async fn action(app: &App, req: ApiRequest, job: &str) -> ApiResult {
-    let (id, name, job) = (req.text("allocID").to_owned(), req.text("action").to_owned(), job.to_owned());
+    let (id, name, job) =
+        (req.parameter_or_empty("allocID").to_owned(), req.parameter_or_empty("action").to_owned(), job.to_owned());
     open_session(app, req, id, move |client, id, task| {
-        if client.allocation(id).is_some_and(|assigned| assigned.allocation.job_id != job.as_str()) {
+        if client.allocation(id).is_some_and(|local_allocation| local_allocation.allocation.job_id != job.as_str()) {
             return Err(ApiError::bad_request(format!("job {job} does not have allocation {id}")));
         }
         client.action(id, task, &name).map_err(ApiError::bad_request)
@@ -88,14 +89,17 @@ async fn open_session(
     id: String,
     resolve_command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, ApiError> + Send + 'static,
 ) -> ApiResult {
-    app.check_region(req.text("region"))?;
-    let (app, task, secret) =
-        (app.clone(), req.text("task").to_owned(), authorize::token_from_headers(&req.headers).to_owned());
+    app.check_region(req.parameter_or_empty("region"))?;
+    let (app, task, secret) = (
+        app.clone(),
+        req.parameter_or_empty("task").to_owned(),
+        authorize::token_from_headers(&req.headers).to_owned(),
+    );
     let has_handshake = req.flag("ws_handshake")? && req.upgrade.is_some() && app.info.acl_enabled;
     let terminal = req.flag("tty")?.then_some(TerminalSize { rows: 24, columns: 80 });
     let is_upgrade = req.upgrade.is_some();
     let prepare = move |secret: String| async move {
-        let guard = authorize::authorize_exec(&app, &secret, &id, &task).await?;
+        let permission_guard = authorize::authorize_exec(&app, &secret, &id, &task).await?;
         if !is_upgrade {
             return Err(ApiError::internal(NO_WEBSOCKET_ERROR));
         }
@@ -103,7 +107,7 @@ async fn open_session(
         let local_id = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
         let id = local_id.ok_or_else(|| ApiError::unknown_allocation(&id))?;
         let command = resolve_command(&client, id, &task)?;
-        Ok(Session { client, id, task, command, terminal, guard })
+        Ok(Session { client, id, task, command, terminal, permission_guard })
     };
     let upgrade = req.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME_BYTES));
     let upgrade = move || upgrade.ok_or_else(|| ApiError::internal(NO_WEBSOCKET_ERROR));
@@ -141,22 +145,22 @@ struct Session {
     task: String,
     command: Vec<String>,
     terminal: Option<TerminalSize>,
-    guard: Option<PermissionGuard>,
+    permission_guard: Option<PermissionGuard>,
 }
 
 impl Session {
     async fn run(self, mut socket: WebSocket) {
-        let Self { client, id, task, command, terminal, guard } = self;
+        let Self { client, id, task, command, terminal, permission_guard } = self;
         if command.is_empty() {
             drop(socket.send(close_frame(close_code::POLICY, "command is not present")).await);
             return;
         }
-        match (client.exec(id, &task, command, terminal).await, guard) {
+        match (client.exec(id, &task, command, terminal).await, permission_guard) {
             (Ok(session), None) => serve(socket, session, terminal.is_some()).await,
             // Dropping the session kills the command.
-            (Ok(session), Some(guard)) => tokio::select! {
+            (Ok(session), Some(permission_guard)) => tokio::select! {
                 () = serve(socket, session, terminal.is_some()) => {}
-                _ = guard.wait_until_revoked() => {}
+                _ = permission_guard.wait_until_revoked() => {}
             },
             // The client may have disconnected already.
             (Err(error), _) => {
@@ -179,7 +183,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let (sender, mut output) = mpsc::channel(OUTPUT_BUFFER_CHUNKS);
     let (stdin_closed_tx, stdin_closed_rx) = oneshot::channel();
     // Input and output run concurrently, so that a command that writes while it reads cannot deadlock.
-    let mut input_task = std::pin::pin!(forward_input(from_client, stdin, &control, stdin_closed_tx));
+    let mut input_future = std::pin::pin!(forward_input(from_client, stdin, &control, stdin_closed_tx));
     // A shell's background processes keep its terminal open, so stop reading after a grace period. Without a terminal,
     // read to the end: the output may be an archive.
     let stop_reading = async {
@@ -216,7 +220,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     // If the client disconnects or sends an invalid frame, dropping the control handle kills the command.
     let outcome = tokio::select! {
         code = finished => code.map_err(|_| String::new()),
-        reason = &mut input_task => Err(reason),
+        reason = &mut input_future => Err(reason),
     };
     match outcome {
         Ok(code) => {
@@ -225,7 +229,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
             let _best_effort = send(&mut to_client, &last).await;
             let _best_effort = to_client.send(Message::Close(None)).await;
             // Drain remaining input: closing with unread data resets the socket and can discard the last frame.
-            let _drained = tokio::time::timeout(LINGER_TIMEOUT, input_task).await;
+            let _drained = tokio::time::timeout(LINGER_TIMEOUT, input_future).await;
         }
         Err(reason) if !reason.is_empty() => {
             let _best_effort = to_client.send(close_frame(close_code::ERROR, &reason)).await;

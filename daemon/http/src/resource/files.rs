@@ -27,7 +27,7 @@ impl From<FsError> for ApiError {
 /// The files of the allocation in the path. A malformed ID is a 404, like an unknown one.
 pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationFiles, ApiError> {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
     app.client_for_allocation(id)?.files(id.parse().map_err(|_| unknown())?).map_err(|error| match error {
         FsError::UnknownAllocation(_) => unknown(),
@@ -37,7 +37,7 @@ pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<Allocatio
 
 /// The path parameter, which must not be empty.
 pub fn required_path(req: &ApiRequest) -> Result<&str, ApiError> {
-    match req.text("path") {
+    match req.parameter_or_empty("path") {
         "" => Err(ApiError::bad_request("must provide a file path")),
         path if path.contains('\0') => {
             Err(ApiError::bad_request(format!("a path cannot contain a null character: {path:?}")))
@@ -49,7 +49,7 @@ pub fn required_path(req: &ApiRequest) -> Result<&str, ApiError> {
 /// `GET /v1/client/fs/ls/ID`.
 pub async fn list(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = for_allocation(app, &req, id)?;
-    let path = if req.text("path").is_empty() { "/" } else { required_path(&req)? };
+    let path = if req.parameter_or_empty("path").is_empty() { "/" } else { required_path(&req)? };
     response::json(&req, &files.list(path).await?)
 }
 
@@ -69,13 +69,13 @@ pub async fn cat(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn read_at(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = for_allocation(app, &req, id)?;
     let number = |name: &str| {
-        let text = req.text(name);
+        let text = req.parameter_or_empty(name);
         text.parse::<i64>()
             .map_err(|_| ApiError::bad_request(format!("error parsing {name}: {text:?} is not a number")))
     };
     let offset = number("offset")?;
     // Without a limit everything is read.
-    let limit = if req.text("limit").is_empty() { None } else { u64::try_from(number("limit")?).ok() };
+    let limit = if req.parameter_or_empty("limit").is_empty() { None } else { u64::try_from(number("limit")?).ok() };
     file_response(files.read(required_path(&req)?, offset, limit).await?)
 }
 
@@ -83,7 +83,7 @@ pub async fn read_at(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 /// another node. If the allocation never started, it redirects to the previous allocation, which still has the files.
 pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
     let chunks = match app.client_for_allocation(id)?.snapshot(id.parse().map_err(|_| unknown())?).await {
         Ok(chunks) => chunks,

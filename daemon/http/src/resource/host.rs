@@ -26,33 +26,33 @@ const LOCAL_FILE_SYSTEMS: &[&str] =
 /// the agent, and its threads, which show where an agent hangs.
 pub async fn tasks(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let running = app.runtime.tasks.running_counts();
     let body = json!({
-        "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": task_rows(&running),
+        "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": tasks_json(&running),
         // Read on this thread, because the blocking pool's threads may be the ones that hang.
         "Threads": threads(),
     });
     response::json(&req, &body)
 }
 
-fn task_rows(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
-    let row = |(kind, count): (&TaskKind, &usize)| json!({ "Kind": kind.api_name(), "Count": count, "NeededByTheAgent": kind.exit_policy() == ExitPolicy::Fatal });
-    running.iter().map(row).collect()
+fn tasks_json(running: &BTreeMap<TaskKind, usize>) -> Vec<Value> {
+    let to_entry = |(kind, count): (&TaskKind, &usize)| json!({ "Kind": kind.api_name(), "Count": count, "NeededByTheAgent": kind.exit_policy() == ExitPolicy::Fatal });
+    running.iter().map(to_entry).collect()
 }
 
 /// The threads of this process as the kernel sees them.
 fn threads() -> Vec<Value> {
     let entries = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    let row = |entry: std::fs::DirEntry| {
+    let to_entry = |entry: std::fs::DirEntry| {
         let read_file = |file: &str| read_text(entry.path().join(file));
-        thread_row(&entry.file_name().to_string_lossy(), &read_file("comm"), &read_file("stat"), &read_file("wchan"))
+        thread_json(&entry.file_name().to_string_lossy(), &read_file("comm"), &read_file("stat"), &read_file("wchan"))
     };
-    entries.filter_map(row).collect()
+    entries.filter_map(to_entry).collect()
 }
 
 /// Describes a thread from its files in /proc. The kernel reports CPU time in hundredths of a second.
-fn thread_row(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Value> {
+fn thread_json(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Value> {
     // The name in `stat` can contain any character, including parentheses.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
@@ -66,18 +66,18 @@ fn thread_row(id: &str, name: &str, stat: &str, wait_channel: &str) -> Option<Va
 /// `GET /v1/agent/host`, with `enable_debug` only, as in Nomad.
 pub async fn host(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     if !app.info.debug {
         return Err(ApiError::forbidden("Permission denied"));
     }
-    let data = app.runtime.pool.run(host_data).await.map_err(ApiError::internal)?;
+    let data = app.runtime.blocking_pool.run(host_data).await.map_err(ApiError::internal)?;
     response::json(&req, &json!({ "AgentID": app.info.name, "HostData": data }))
 }
 
 fn host_data() -> Value {
     json!({
         "OS": os_description(),
-        "Network": network_rows(),
+        "Network": interface_addresses(),
         "ResolvConf": read_text("/etc/resolv.conf"),
         "Hosts": read_text("/etc/hosts"),
         "Environment": std::env::vars_os().map(|(name, value)| {
@@ -106,9 +106,9 @@ fn os_description() -> String {
 }
 
 /// One entry for each address of each interface.
-fn network_rows() -> Vec<BTreeMap<&'static str, String>> {
+fn interface_addresses() -> Vec<BTreeMap<&'static str, String>> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let row = |entry: nix::ifaddrs::InterfaceAddress| {
+    let to_entry = |entry: nix::ifaddrs::InterfaceAddress| {
         let address = entry.address?;
         let ip = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
             (Some(v4), _) => v4.ip().to_string(),
@@ -126,7 +126,7 @@ fn network_rows() -> Vec<BTreeMap<&'static str, String>> {
             ("name", entry.interface_name.clone()),
         ]))
     };
-    entries.filter_map(row).collect()
+    entries.filter_map(to_entry).collect()
 }
 
 /// The size and usage of the local file systems by mount point, in MiB.
@@ -153,9 +153,9 @@ mod tests {
 
     #[test]
     fn tasks_are_reported_by_kind_with_their_exit_policy() {
-        let rows = task_rows(&BTreeMap::from([(TaskKind::PlanApplier, 1), (TaskKind::HttpConnection, 3)]));
-        assert_eq!(rows[0], json!({ "Kind": "HttpConnection", "Count": 3, "NeededByTheAgent": false }));
-        assert_eq!(rows[1], json!({ "Kind": "PlanApplier", "Count": 1, "NeededByTheAgent": true }));
+        let entries = tasks_json(&BTreeMap::from([(TaskKind::PlanApplier, 1), (TaskKind::HttpConnection, 3)]));
+        assert_eq!(entries[0], json!({ "Kind": "HttpConnection", "Count": 3, "NeededByTheAgent": false }));
+        assert_eq!(entries[1], json!({ "Kind": "PlanApplier", "Count": 1, "NeededByTheAgent": true }));
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194304 1 0 0 0 25 5 0 0 20 0 9 0 100";
         let expected =
             json!({ "ID": "7", "Name": "a) b", "State": "S", "WaitsIn": "futex_do_wait", "CPUMilliseconds": 300 });
-        assert_eq!(thread_row("7", "a) b\n", stat, "futex_do_wait"), Some(expected));
+        assert_eq!(thread_json("7", "a) b\n", stat, "futex_do_wait"), Some(expected));
         assert!(threads().iter().any(|thread| thread["State"] == "R"), "the calling thread must be running");
     }
 

@@ -31,7 +31,7 @@ pub use write::{
 const MAX_SOURCE_BYTES: usize = 1_000_000;
 
 /// `/v1/jobs`: list and register.
-pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn list_or_register(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return register(app, req, None).await;
     }
@@ -42,17 +42,20 @@ pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
 /// `GET /v1/jobs`.
 async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
-    let (scope, prefix, with_meta) = (req.scope(), req.text("prefix").to_owned(), req.flag("meta")?);
+    let (namespace_filter, prefix, include_job_meta) =
+        (req.namespace_filter(), req.parameter_or_empty("prefix").to_owned(), req.flag("meta")?);
     blocking::list(app, &req, "jobs", &[Table::Jobs, Table::Summaries], |state| {
-        let visible =
-            state.jobs().filter(|job| scope.includes(&job.namespace)).filter(|job| job.id.starts_with(&prefix));
+        let visible = state
+            .jobs()
+            .filter(|job| namespace_filter.includes(&job.namespace))
+            .filter(|job| job.id.starts_with(&prefix));
         let page = paging.page(
             visible,
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
             |token| token.split_once('.').map(|(namespace, id)| (SharedStr::from(namespace), SharedStr::from(id))),
             |paging, job| paging.matches_filter(&***job, nomadd_model::Job::FIELDS),
-            |job| view::job_stub(state, job, with_meta),
+            |job| view::job_stub(state, job, include_job_meta),
         )?;
         blocking::serialize_page(&req, page)
     })
@@ -85,7 +88,7 @@ async fn register(app: &App, mut req: ApiRequest, id: Option<&str>) -> ApiResult
 /// The job's region, if it is another region and the request does not name one.
 fn remote_region(app: &App, req: &ApiRequest, job: &nomadd_model::spec::Job) -> Option<String> {
     let region = job.region.as_deref().filter(|region| !matches!(*region, "" | "global"))?;
-    (req.text("region").is_empty() && region != app.info.region).then(|| region.to_owned())
+    (req.parameter_or_empty("region").is_empty() && region != app.info.region).then(|| region.to_owned())
 }
 
 /// Sets the job's namespace. The query parameter takes precedence, then the request body's field, then the job's own.
@@ -109,9 +112,10 @@ pub async fn parse(app: &App, mut req: ApiRequest) -> ApiResult {
         )));
     }
     let (now, seed) = (app.runtime.clock.now(), app.runtime.random.next_u64());
-    let parsed = app.runtime.pool.run(move || {
+    let parsed = app.runtime.blocking_pool.run(move || {
         let variables = Variables { inline: request.variables, ..Variables::default() };
-        let options = Options { variables, strict: true, dialect: Dialect::Auto, files: None, now, seed };
+        let options =
+            Options { variables, rejects_undeclared_variables: true, dialect: Dialect::Auto, files: None, now, seed };
         let source = Source { name: "input.hcl", text: &request.job_hcl };
         let mut job = nomadd_jobspec::parse(source, &options).map_err(|errors| errors.one_line_messages())?.job;
         if request.canonicalize {

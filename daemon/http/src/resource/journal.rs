@@ -43,13 +43,13 @@ struct Reader {
 pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     require_local_node(app, &req)?;
-    let non_empty = |name: &str| Some(req.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
+    let non_empty = |name: &str| Some(req.parameter_or_empty(name)).filter(|text| !text.is_empty()).map(str::to_owned);
     let query = Query {
         namespace: req.namespace().to_string(),
         job: non_empty("job").ok_or_else(|| ApiError::bad_request("must provide the job's id: job=ID"))?,
         group: non_empty("group"),
         task: non_empty("task"),
-        stream: match req.text("type") {
+        stream: match req.parameter_or_empty("type") {
             "" => None,
             "stdout" => Some(Stream::Stdout),
             "stderr" => Some(Stream::Stderr),

@@ -13,10 +13,10 @@ use crate::response::{self, ApiResult};
 /// `PUT /v1/operator/keyring/rotate`; `full=true` also re-encrypts everything with the new key.
 pub async fn rotate(app: &App, req: ApiRequest) -> ApiResult {
     req.require_put()?;
-    if !matches!(req.text("publish_time"), "" | "0") {
+    if !matches!(req.parameter_or_empty("publish_time"), "" | "0") {
         return Err(ApiError::bad_request("publish_time is not supported: rotate without it, at the time you want"));
     }
-    if !matches!(req.text("algo"), "" | "aes256-gcm") {
+    if !matches!(req.parameter_or_empty("algo"), "" | "aes256-gcm") {
         return Err(ApiError::bad_request("unsupported algo: root keys are aes256-gcm"));
     }
     let rotation = if req.flag("full")? { Rotation::Full } else { Rotation::NewKey };

@@ -43,8 +43,10 @@ async fn read(app: &App, req: ApiRequest, key: &str) -> ApiResult {
     let mut response = match &entries[..] {
         [] => response::status(StatusCode::NOT_FOUND),
         _ if only_keys => {
-            let mut keys: Vec<&str> =
-                entries.iter().map(|entry| up_to_separator(&entry.key, key.len(), req.text("separator"))).collect();
+            let mut keys: Vec<&str> = entries
+                .iter()
+                .map(|entry| up_to_separator(&entry.key, key.len(), req.parameter_or_empty("separator")))
+                .collect();
             keys.dedup();
             response::json(&req, &keys)?
         }

@@ -57,11 +57,11 @@ pub async fn stream(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 /// `GET /v1/client/fs/logs/ID`.
 pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let files = files::for_allocation(app, &req, id)?;
-    let task = match req.text("task") {
+    let task = match req.parameter_or_empty("task") {
         "" => return Err(ApiError::bad_request("must provide task name")),
         task => task,
     };
-    let kind = match req.text("type") {
+    let kind = match req.parameter_or_empty("type") {
         "stdout" => Stream::Stdout,
         "stderr" => Stream::Stderr,
         _ => return Err(ApiError::bad_request("must provide log type (stdout/stderr)")),
@@ -73,7 +73,7 @@ pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 }
 
 fn origin(req: &ApiRequest) -> Result<OffsetOrigin, ApiError> {
-    match req.text("origin") {
+    match req.parameter_or_empty("origin") {
         "" | "start" => Ok(OffsetOrigin::Start),
         "end" => Ok(OffsetOrigin::End),
         other => Err(ApiError::bad_request(format!("invalid origin parameter {other:?}: start or end is expected"))),

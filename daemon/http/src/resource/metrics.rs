@@ -24,7 +24,7 @@ fn gauges<const N: usize>(labels: &Labels, values: [(&'static str, f64); N]) -> 
 /// `GET /v1/metrics`.
 pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    let as_text = match req.text("format") {
+    let as_text = match req.parameter_or_empty("format") {
         "" => false,
         "prometheus" => true,
         other => {
@@ -56,13 +56,17 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
     if as_text {
         let text = app
             .runtime
-            .pool
+            .blocking_pool
             .run(move || agent_handle.prometheus(&collect_samples()))
             .await
             .map_err(ApiError::internal)?;
         return Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
     }
-    let summary =
-        app.runtime.pool.run(move || agent_handle.metrics(&collect_samples())).await.map_err(ApiError::internal)?;
+    let summary = app
+        .runtime
+        .blocking_pool
+        .run(move || agent_handle.metrics(&collect_samples()))
+        .await
+        .map_err(ApiError::internal)?;
     response::json(&req, &summary)
 }

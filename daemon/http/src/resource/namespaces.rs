@@ -18,7 +18,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         return write(app, req, None).await;
     }
     req.require_get()?;
-    let prefix = req.text("prefix").to_owned();
+    let prefix = req.parameter_or_empty("prefix").to_owned();
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Namespaces)], |state| {
         let page: Vec<Namespace> = state
             .namespaces()

@@ -7,7 +7,7 @@ use nomadd_server::node_pools;
 use nomadd_state::{Table, WatchKey};
 
 use crate::app::App;
-use crate::authorize::{Scope, Subject, decide};
+use crate::authorize::{NamespaceFilter, RequestedObject, decide};
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
@@ -23,7 +23,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     }
     req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = req.text("prefix").to_owned();
+    let prefix = req.parameter_or_empty("prefix").to_owned();
     let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
         let page = paging.page(
             state.node_pools().filter(|pool| {
@@ -80,7 +80,7 @@ async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult 
     }
     decide(
         Access::NodePool(PoolCapability::Write),
-        &Subject { name: pool.name.as_str().into(), ..Subject::default() },
+        &RequestedObject { name: pool.name.as_str().into(), ..RequestedObject::default() },
         &req.authorization,
     )?;
     Ok(index_response(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
@@ -95,7 +95,7 @@ fn require_exists(app: &App, name: &str) -> Result<(), ApiError> {
 /// `GET /v1/node/pool/NAME/nodes`.
 pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     req.require_get()?;
-    decide(Access::Node(Level::Read), &Subject::default(), &req.authorization)?;
+    decide(Access::Node(Level::Read), &RequestedObject::default(), &req.authorization)?;
     require_exists(app, name)?;
     let paging = Paging::from_request(&req)?;
     let (resources, os) = (req.flag("resources")?, req.flag("os")?);
@@ -120,10 +120,11 @@ pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     req.require_get()?;
     require_exists(app, name)?;
     let paging = Paging::from_request(&req)?;
-    let scope = Scope::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.authorization);
+    let namespace_filter =
+        NamespaceFilter::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.authorization);
     let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page = paging.page(
-            state.jobs().filter(|job| scope.includes(&job.namespace) && job.node_pool == name),
+            state.jobs().filter(|job| namespace_filter.includes(&job.namespace) && job.node_pool == name),
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
             |token| token.split_once('.').map(|(namespace, id)| (SharedStr::from(namespace), SharedStr::from(id))),

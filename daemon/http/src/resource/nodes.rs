@@ -18,7 +18,7 @@ use crate::{ids, view};
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let paging = Paging::from_request(&req)?;
-    let prefix = ids::parse_prefix(req.text("prefix"), "node")?;
+    let prefix = ids::parse_prefix(req.parameter_or_empty("prefix"), "node")?;
     let (resources, os) = (req.flag("resources")?, req.flag("os")?);
     blocking::list(app, &req, "nodes", &[Table::Nodes], |state| {
         let page = paging.page(
@@ -61,7 +61,8 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         let (meta, _) = blocking::wait_for_change(app, &req, &[Table::Allocations]).await?;
         return response::for_read(&req, &meta, &Vec::<()>::new());
     };
-    let (namespace, is_calling_node) = (req.text("namespace").to_owned(), req.authorization.grant.node == Some(id));
+    let (namespace, is_calling_node) =
+        (req.parameter_or_empty("namespace").to_owned(), req.authorization.grant.node == Some(id));
     let (meta, allocations) = blocking::query(app, &req, &[WatchKey::NodeAllocations(id)], |state| {
         let mut index = 0;
         let mut page = Vec::new();

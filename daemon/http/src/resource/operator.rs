@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::response::{self, ApiResult, Meta};
+use crate::response::{self, ApiResult, QueryMeta};
 
 /// `/v1/operator/scheduler/configuration`; `cas=INDEX` sets it only when it has not changed.
 pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResult {
@@ -29,7 +29,7 @@ pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResul
     let state = server.state();
     let config = state.scheduler_configuration();
     let index = config.modify_index;
-    let meta = Meta::new(server, &req, index);
+    let meta = QueryMeta::new(server, &req, index);
     let body = json!({
         "SchedulerConfig": config, "Index": index, "KnownLeader": meta.known_leader,
         "LastContact": meta.last_contact_nanos(), "NextToken": "",
@@ -77,7 +77,7 @@ pub async fn remove_peer(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 fn peer_from_query<'a>(req: &'a ApiRequest, purpose: &str) -> Result<PeerRef<'a>, ApiError> {
-    match (req.text("id"), req.text("address")) {
+    match (req.parameter_or_empty("id"), req.parameter_or_empty("address")) {
         ("", "") => Err(ApiError::bad_request(format!(
             "Must specify either ?id with the server's ID or ?address with IP:port of peer {purpose}"
         ))),
@@ -129,10 +129,10 @@ pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
 pub async fn keyring(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let server = app.server()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let keys: Vec<_> = keyring::list(server).into_iter().map(|report| report.meta).collect();
     let index = keys.iter().map(|key| key.modify_index).max().unwrap_or(1);
-    response::for_read(&req, &Meta::new(server, &req, index), &keys)
+    response::for_read(&req, &QueryMeta::new(server, &req, index), &keys)
 }
 
 /// `/v1/operator/autopilot/configuration`; `cas=INDEX` sets it only when it has not changed.
@@ -201,29 +201,29 @@ pub(super) fn cluster_health(servers: &[operator::ServerHealth]) -> (bool, usize
 pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let server = app.server()?;
-    let rows = operator::health(server, &app.caller(&req)?)?;
+    let healths = operator::health(server, &app.caller(&req)?)?;
     let (term, started) = (server.raft().stats().term, app.agent_handle.started_at());
-    let servers: Vec<_> = rows
+    let servers: Vec<_> = healths
         .iter()
-        .map(|row| {
-            let since = if row.stable_since.0 == 0 { started } else { row.stable_since };
-            let contact = nomadd_model::Duration(row.last_contact.map_or(0, |elapsed| elapsed.as_nanos() as i64));
+        .map(|health| {
+            let since = if health.stable_since.0 == 0 { started } else { health.stable_since };
+            let contact = nomadd_model::Duration(health.last_contact.map_or(0, |elapsed| elapsed.as_nanos() as i64));
             json!({
-                "ID": row.id, "Name": row.server.name, "Address": row.server.address, "SerfStatus": row.status,
-                "Version": app.info.nomad_version, "Leader": row.leader, "LastContact": contact.to_string(),
-                "LastTerm": term, "LastIndex": row.last_index, "Healthy": row.healthy, "Voter": row.voter,
+                "ID": health.id, "Name": health.server.name, "Address": health.server.address, "SerfStatus": health.status,
+                "Version": app.info.nomad_version, "Leader": health.leader, "LastContact": contact.to_string(),
+                "LastTerm": term, "LastIndex": health.last_index, "Healthy": health.healthy, "Voter": health.voter,
                 "StableSince": since,
             })
         })
         .collect();
     let ids_where = |predicate: fn(&operator::ServerHealth) -> bool| -> Vec<&str> {
-        rows.iter().filter(|row| predicate(row)).map(|row| row.id.as_str()).collect()
+        healths.iter().filter(|health| predicate(health)).map(|health| health.id.as_str()).collect()
     };
-    let (healthy, tolerance) = cluster_health(&rows);
+    let (healthy, tolerance) = cluster_health(&healths);
     let is_healthy = status::has_leader(server) && healthy;
     let body = json!({
         "Healthy": is_healthy, "FailureTolerance": tolerance, "Servers": servers,
-        "Leader": ids_where(|row| row.leader).first(), "Voters": ids_where(|row| row.voter),
+        "Leader": ids_where(|health| health.leader).first(), "Voters": ids_where(|health| health.voter),
     });
     let mut response = response::json(&req, &body)?;
     if !is_healthy {

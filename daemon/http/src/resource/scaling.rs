@@ -25,11 +25,12 @@ fn policies(state: &State) -> impl Iterator<Item = (&Job, &ScalingPolicy)> {
 /// `GET /v1/scaling/policies`; `job`, `type` and `prefix` (of the id) narrow the list.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    let (scope, job, kind) = (req.scope(), req.text("job").to_owned(), req.text("type").to_owned());
-    let prefix = ids::parse_prefix(req.text("prefix"), "scaling policy")?;
+    let (namespace_filter, job, kind) =
+        (req.namespace_filter(), req.parameter_or_empty("job").to_owned(), req.parameter_or_empty("type").to_owned());
+    let prefix = ids::parse_prefix(req.parameter_or_empty("prefix"), "scaling policy")?;
     let (meta, page) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page: Vec<_> = policies(state)
-            .filter(|(owner, _)| scope.includes(&owner.namespace) && (job.is_empty() || job == *owner.id))
+            .filter(|(owner, _)| namespace_filter.includes(&owner.namespace) && (job.is_empty() || job == *owner.id))
             .filter(|(_, policy)| kind.is_empty() || policy.kind == kind)
             .filter(|(_, policy)| ids::has_prefix(&policy.id.0, &prefix))
             .map(|(owner, policy)| {

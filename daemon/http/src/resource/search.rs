@@ -8,12 +8,12 @@ use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::response::{self, ApiResult, Meta};
+use crate::response::{self, ApiResult, QueryMeta};
 
 /// `PUT /v1/search`.
 pub async fn prefix(app: &App, mut req: ApiRequest) -> ApiResult {
     req.require_put()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let request: SearchRequest = req.json().await?;
     let (state, namespace, acl) =
         (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.authorization.acl);
@@ -29,7 +29,7 @@ pub async fn prefix(app: &App, mut req: ApiRequest) -> ApiResult {
 /// `PUT /v1/search/fuzzy`.
 pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
     req.require_put()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let request: FuzzySearchRequest = req.json().await?;
     let (state, namespace, acl) =
         (app.server()?.state(), req.namespace_for(Some(&request.namespace)), &req.authorization.acl);
@@ -77,6 +77,6 @@ fn is_visible(acl: &Acl, SearchObject { context, namespace, id }: &SearchObject<
 }
 
 fn respond(app: &App, req: &ApiRequest, index: u64, found: impl serde::Serialize) -> ApiResult {
-    let meta = Meta::new(app.server()?, req, index);
+    let meta = QueryMeta::new(app.server()?, req, index);
     response::for_read_with_meta(req, &meta, &found)
 }

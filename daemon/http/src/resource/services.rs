@@ -23,7 +23,7 @@ use crate::{blocking, ids};
 #[derive(Clone, Copy)]
 enum ProviderSelection {
     /// Only the `nomad` provider, in Nomad's response format.
-    Compatible,
+    NomadFormat,
     /// These providers, with health.
     Detailed(&'static [Provider]),
 }
@@ -37,8 +37,8 @@ enum Entry {
 
 impl ProviderSelection {
     fn from_request(req: &ApiRequest) -> Result<Self, ApiError> {
-        match req.text("provider") {
-            "" => Ok(Self::Compatible),
+        match req.parameter_or_empty("provider") {
+            "" => Ok(Self::NomadFormat),
             "nomad" => Ok(Self::Detailed(&[Provider::Nomad])),
             "consul" => Ok(Self::Detailed(&[Provider::Consul])),
             "all" => Ok(Self::Detailed(Provider::ALL)),
@@ -48,7 +48,7 @@ impl ProviderSelection {
 
     fn includes(self, provider: Provider) -> bool {
         match self {
-            Self::Compatible => provider == Provider::Nomad,
+            Self::NomadFormat => provider == Provider::Nomad,
             Self::Detailed(providers) => providers.contains(&provider),
         }
     }
@@ -56,14 +56,14 @@ impl ProviderSelection {
     /// The tables that a response depends on. An instance's health includes that of its node.
     fn tables(self) -> &'static [Table] {
         match self {
-            Self::Compatible => &[Table::Services],
+            Self::NomadFormat => &[Table::Services],
             Self::Detailed(_) => &[Table::Services, Table::Nodes],
         }
     }
 
     fn fields(self) -> &'static [&'static str] {
         match self {
-            Self::Compatible => ServiceRegistration::FIELDS,
+            Self::NomadFormat => ServiceRegistration::FIELDS,
             Self::Detailed(_) => ServiceDetail::FIELDS,
         }
     }
@@ -71,7 +71,7 @@ impl ProviderSelection {
     fn entry(self, state: &State, instance: &ServiceInstance) -> Entry {
         let is_unreachable = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
         match self {
-            Self::Compatible => Entry::Compatible(instance.to_registration()),
+            Self::NomadFormat => Entry::Compatible(instance.to_registration()),
             Self::Detailed(_) => Entry::Detailed(
                 instance.to_detail(state.node(instance.node_id).is_some_and(|node| !is_unreachable(node.status))),
             ),
@@ -82,11 +82,11 @@ impl ProviderSelection {
 /// `GET /v1/services`: the names of the services with their tags, by namespace.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    let (selection, scope) = (ProviderSelection::from_request(&req)?, req.scope());
+    let (selection, namespace_filter) = (ProviderSelection::from_request(&req)?, req.namespace_filter());
     blocking::list(app, &req, "services", &[Table::Services], |state| {
         let mut namespaces: BTreeMap<SharedStr, BTreeMap<SharedStr, BTreeSet<SharedStr>>> = BTreeMap::new();
         for instance in state.services() {
-            if selection.includes(instance.provider) && scope.includes(&instance.namespace) {
+            if selection.includes(instance.provider) && namespace_filter.includes(&instance.namespace) {
                 namespaces
                     .entry(instance.namespace)
                     .or_default()
@@ -114,12 +114,16 @@ pub async fn read(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     if name.is_empty() {
         return Err(ApiError::bad_request("missing service name"));
     }
-    let (selection, paging, choice) =
-        (ProviderSelection::from_request(&req)?, Paging::from_request(&req)?, parse_choose(req.text("choose"))?);
+    let (selection, paging, choice) = (
+        ProviderSelection::from_request(&req)?,
+        Paging::from_request(&req)?,
+        parse_choose(req.parameter_or_empty("choose"))?,
+    );
     let namespace = req.namespace();
     let (mut meta, state) = blocking::wait_for_change(app, &req, selection.tables()).await?;
-    let (mut instances, scope) = (instances_by_name(&state, selection, &namespace, name), req.scope());
-    instances.retain(|instance| scope.includes(&instance.namespace));
+    let (mut instances, namespace_filter) =
+        (instances_by_name(&state, selection, &namespace, name), req.namespace_filter());
+    instances.retain(|instance| namespace_filter.includes(&instance.namespace));
     let (mut page, next_token) = paging.page(
         instances.iter(),
         |instance| (instance.namespace.clone(), instance.id.clone()),

@@ -11,7 +11,7 @@ use crate::response::{self, ApiResult};
 /// `GET /v1/status/leader`.
 pub async fn leader(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     match status::leader(app.server()?).as_str() {
         "" => Err(ApiError::internal(
             app.server()?.no_leader_cause().map_or(ForwardError::NoLeader, ForwardError::NoLeaderWithReason),
@@ -23,7 +23,7 @@ pub async fn leader(app: &App, req: ApiRequest) -> ApiResult {
 /// `GET /v1/status/peers`.
 pub async fn peers(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     response::json(&req, &status::peers(app.server()?))
 }
 

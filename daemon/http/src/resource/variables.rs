@@ -19,7 +19,7 @@ const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"
 /// `GET /v1/vars`: metadata only.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    let (paging, namespace, prefix) = (Paging::from_request(&req)?, req.namespace(), req.text("prefix"));
+    let (paging, namespace, prefix) = (Paging::from_request(&req)?, req.namespace(), req.parameter_or_empty("prefix"));
     blocking::list(app, &req, "vars", &[Table::Variables], |state| {
         let mut found: Vec<&VariableMetadata> = match namespace.as_str() {
             "*" => state.variables().map(|stored| &stored.meta).filter(|meta| meta.path.starts_with(prefix)).collect(),

@@ -9,14 +9,14 @@ use nomadd_acl::Level;
 use nomadd_server::volumes::NodeConfirmation;
 
 use crate::app::App;
-use crate::authorize::{Subject, decide};
+use crate::authorize::{RequestedObject, decide};
 use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
-use crate::route::{Access, AnyOf};
+use crate::route::{Access, AnyOfCapabilities};
 
 /// `/v1/volumes?type=csi|host`: list. A write registers CSI volumes.
-pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
+pub async fn list_or_register(app: &App, req: ApiRequest) -> ApiResult {
     if req.is_put() {
         return csi::register(app, req).await;
     }
@@ -32,15 +32,19 @@ pub async fn collection(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// Enforces the access rule for one type of volume.
-fn authorize_list(mut req: ApiRequest, capabilities: AnyOf) -> Result<ApiRequest, ApiError> {
+fn authorize_list(mut req: ApiRequest, capabilities: AnyOfCapabilities) -> Result<ApiRequest, ApiError> {
     req.rule = Access::List(capabilities);
-    decide(req.rule, &Subject { namespace: req.namespace(), ..Subject::default() }, &req.authorization)?;
+    decide(
+        req.rule,
+        &RequestedObject { namespace: req.namespace(), ..RequestedObject::default() },
+        &req.authorization,
+    )?;
     Ok(req)
 }
 
 /// Requests that reach a CSI plugin also need read access in the ACL policy's `plugin` block.
 fn require_plugin(req: &ApiRequest) -> Result<(), ApiError> {
-    decide(Access::Plugin(Level::Read), &Subject::default(), &req.authorization)
+    decide(Access::Plugin(Level::Read), &RequestedObject::default(), &req.authorization)
 }
 
 fn force_from_query(req: &ApiRequest) -> Result<NodeConfirmation, ApiError> {
@@ -49,12 +53,12 @@ fn force_from_query(req: &ApiRequest) -> Result<NodeConfirmation, ApiError> {
 
 /// Whether a value matches a query parameter; an absent parameter matches everything.
 fn matches_parameter(req: &ApiRequest, parameter: &str, value: &str) -> bool {
-    matches!(req.text(parameter), "") || req.text(parameter) == value
+    matches!(req.parameter_or_empty(parameter), "") || req.parameter_or_empty(parameter) == value
 }
 
 /// Whether an object is in the request's namespace and its ID has the request's prefix.
 fn is_listed(req: &ApiRequest, namespace: &str, id: &str) -> bool {
-    req.scope().includes(namespace) && id.starts_with(req.text("prefix"))
+    req.namespace_filter().includes(namespace) && id.starts_with(req.parameter_or_empty("prefix"))
 }
 
 fn require_delete(req: &ApiRequest) -> Result<(), ApiError> {

@@ -3,7 +3,7 @@
 use nomadd_acl::{Capability, Level, OperatorCapability, PoolCapability};
 
 /// Capabilities of which a caller needs one.
-pub type AnyOf = &'static [Capability];
+pub type AnyOfCapabilities = &'static [Capability];
 
 /// What a caller's token must grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,15 +15,15 @@ pub enum Access {
     /// A management token.
     Management,
     /// A capability in the namespace that the query names.
-    Namespace(AnyOf),
+    Namespace(AnyOfCapabilities),
     /// As `Namespace`; with `namespace=*` the handler lists the namespaces in which the caller has the capability.
-    List(AnyOf),
+    List(AnyOfCapabilities),
     /// As `List(read-job)`, and every workload identity.
     Services,
     /// A capability in any namespace. The handler checks the namespace in the body, with `Authorization::require`.
-    InBody(AnyOf),
+    InBody(AnyOfCapabilities),
     /// A capability in the namespace of the object that the path names.
-    OnObject(Object, AnyOf),
+    OnObject(ObjectKind, AnyOfCapabilities),
     /// `read-fs` for the allocation, or the identity of an allocation of the same job, which takes over its data.
     AllocationData,
     /// `alloc-exec` for the allocation. The handler checks it, since a browser sends its token after the upgrade.
@@ -52,7 +52,7 @@ pub enum Access {
 
 /// A kind of object that has a namespace and is named by its ID alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Object {
+pub enum ObjectKind {
     /// An allocation.
     Allocation,
     /// An evaluation.

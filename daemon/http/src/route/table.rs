@@ -15,8 +15,8 @@ use nomadd_acl::OperatorCapability::{KeyringDelete, KeyringRead, KeyringRotate, 
 use nomadd_acl::PoolCapability as Pool;
 
 use super::Access::*;
-use super::Object::{Allocation, Deployment, Evaluation};
-use super::{Access, AnyOf, Route, ServedBy};
+use super::ObjectKind::{Allocation, Deployment, Evaluation};
+use super::{Access, AnyOfCapabilities, Route, ServedBy};
 use crate::resource::acl::{auth, policies, roles, tokens};
 use crate::resource::volumes::{csi, host as host_volumes, plugins};
 use crate::resource::{
@@ -47,7 +47,7 @@ const fn nth_or_last(rules: &[Access], index: usize) -> Access {
 }
 
 /// For either type of volume; the handler narrows it to the type that is listed.
-const LIST_VOLUMES: AnyOf = &[CsiListVolume, CsiReadVolume, CsiMountVolume, ListJobs, HostVolumeRead];
+const LIST_VOLUMES: AnyOfCapabilities = &[CsiListVolume, CsiReadVolume, CsiMountVolume, ListJobs, HostVolumeRead];
 
 /// Every route of the API.
 pub static ROUTES: &[Route] = routes! {
@@ -73,19 +73,19 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/acl/token/onetime/exchange": State, Public => tokens::exchange_one_time();
     "/v1/acl/token/{}": State, PerItem, Management => |id| tokens::handle(Some(id));
     "/v1/acl/auth-methods": State, Public => auth::list_methods();
-    "/v1/acl/auth-method": State, Management => auth::method(None);
-    "/v1/acl/auth-method/{}": State, Management => |name| auth::method(Some(name));
+    "/v1/acl/auth-method": State, Management => auth::handle_method(None);
+    "/v1/acl/auth-method/{}": State, Management => |name| auth::handle_method(Some(name));
     "/v1/acl/binding-rules": State, Management => auth::list_rules();
-    "/v1/acl/binding-rule": State, Management => auth::rule(None);
-    "/v1/acl/binding-rule/{}": State, Management => |id| auth::rule(Some(id));
+    "/v1/acl/binding-rule": State, Management => auth::handle_rule(None);
+    "/v1/acl/binding-rule/{}": State, Management => |id| auth::handle_rule(Some(id));
     "/v1/acl/login": State, Public => auth::login();
     "/v1/acl/oidc/auth-url": State, Public => auth::oidc_url();
     "/v1/acl/oidc/complete-auth": State, Public => auth::oidc_complete();
 
-    "/v1/jobs": State, List(&[ListJobs]), InBody(&[RegisterJob]) => jobs::collection();
+    "/v1/jobs": State, List(&[ListJobs]), InBody(&[RegisterJob]) => jobs::list_or_register();
     "/v1/jobs/parse": Local, Namespace(&[ParseJob]) => jobs::parse();
-    "/v1/jobs/statuses": Query, List(&[ReadJob]) => jobs::statuses();
-    "/v1/validate/job": Query, InBody(&[ReadJob]) => jobs::validate();
+    "/v1/jobs/statuses": ReadOnlyQuery, List(&[ReadJob]) => jobs::statuses();
+    "/v1/validate/job": ReadOnlyQuery, InBody(&[ReadJob]) => jobs::validate();
     "/v1/job/*/versions/*/tag": State, Namespace(&[TagJobVersion]) => |id, tag| jobs::tag_version(id, tag);
     "/v1/job/*/periodic/force": State, Namespace(&[DispatchJob, ForcePeriodicJob]) => |id| jobs::periodic_force(id);
     "/v1/job/*/plan": State, InBody(&[PlanJob]) => |id| jobs::plan(id);
@@ -148,7 +148,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/client/fs/stream/{}": Node, OnObject(Allocation, &[ReadFs]) => |id| logs::stream(id);
     "/v1/client/fs/logs/{}": Node, OnObject(Allocation, &[ReadLogs, ReadFs]) => |id| logs::logs(id);
 
-    "/v1/evaluations": State, List(&[ReadJob]), Management => evaluations::collection();
+    "/v1/evaluations": State, List(&[ReadJob]), Management => evaluations::list_or_delete();
     "/v1/evaluations/count": State, List(&[ReadJob]) => evaluations::count();
     "/v1/evaluation/{}": State, OnObject(Evaluation, &[ReadJob]) => |id| evaluations::read(id);
     "/v1/evaluation/{}/allocations": State, OnObject(Evaluation, &[ReadJob]) => |id| evaluations::allocations(id);
@@ -171,7 +171,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/kv": State, Kv => kv::handle("");
     "/v1/kv/*": State, Kv => |key| kv::handle(key);
 
-    "/v1/volumes": State, List(LIST_VOLUMES), InBody(&[CsiWriteVolume]) => volumes::collection();
+    "/v1/volumes": State, List(LIST_VOLUMES), InBody(&[CsiWriteVolume]) => volumes::list_or_register();
     "/v1/volumes/external": Leader, Namespace(&[CsiListVolume, CsiReadVolume]) => csi::list_external();
     "/v1/volumes/snapshot": Leader, Namespace(&[CsiListVolume, CsiReadVolume]), Namespace(&[CsiWriteVolume]) =>
         csi::snapshots();
@@ -209,8 +209,8 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/status/peers": AnyServer, Public => status::peers();
     "/v1/regions": AnyServer, Public => status::regions();
     "/v1/metrics": Agent, Public => metrics::metrics();
-    "/v1/search": Query, PerItem => search::prefix();
-    "/v1/search/fuzzy": Query, PerItem => search::fuzzy();
+    "/v1/search": ReadOnlyQuery, PerItem => search::prefix();
+    "/v1/search/fuzzy": ReadOnlyQuery, PerItem => search::fuzzy();
     "/v1/system/gc": State, Management => system::collect_garbage();
     "/v1/system/reconcile/summaries": State, Management => system::reconcile_summaries();
     "/v1/namespaces": State, PerItem, Management => namespaces::list();

@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 
 use super::Decoder;
 use crate::diagnostic::{ParseResult, RawDiagnostic};
-use crate::schema::{Argument, Kind};
+use crate::schema::{Argument, ArgumentType};
 use crate::source::Span;
 use crate::tree::{self, Expression};
 use crate::value::{Value, number_to_json};
@@ -66,15 +66,15 @@ impl Decoder<'_, '_> {
             self.unsuitable_value(expression, &format!("{expected} is required for {name}, but this is {actual}"))
         };
         match argument.kind {
-            Kind::Text => {
+            ArgumentType::Text => {
                 value.to_text().map(|text| Json::String(text.to_string())).ok_or_else(|| type_error("a string"))
             }
-            Kind::Bool => value.to_bool().map(Json::Bool).ok_or_else(|| type_error("a bool (true or false)")),
-            Kind::Integer => {
+            ArgumentType::Bool => value.to_bool().map(Json::Bool).ok_or_else(|| type_error("a bool (true or false)")),
+            ArgumentType::Integer => {
                 let number = value.to_number().ok_or_else(|| type_error("a number"))?;
                 number.to_i64().map(Json::from).ok_or_else(|| type_error("a whole number"))
             }
-            Kind::Unsigned => {
+            ArgumentType::Unsigned => {
                 let number = value.to_number().ok_or_else(|| type_error("a number"))?;
                 number
                     .to_i64()
@@ -82,7 +82,7 @@ impl Decoder<'_, '_> {
                     .map(Json::from)
                     .ok_or_else(|| type_error("a whole number that is not negative"))
             }
-            Kind::Duration => match value {
+            ArgumentType::Duration => match value {
                 Value::Text(text) => Duration::parse(text)
                     .map(|duration| Json::from(duration.as_nanos()))
                     .map_err(|_| type_error("a duration such as \"30s\" or \"1h10m\"")),
@@ -91,8 +91,8 @@ impl Decoder<'_, '_> {
                 }
                 _ => Err(type_error("a duration such as \"30s\"")),
             },
-            Kind::TextList => self.convert_text_list(value, expression),
-            Kind::IntegerList => {
+            ArgumentType::TextList => self.convert_text_list(value, expression),
+            ArgumentType::IntegerList => {
                 let list = value.as_list().ok_or_else(|| type_error("a list of numbers"))?;
                 let items = list.items.iter().map(|item| {
                     let number = item.to_number().filter(|number| number.to_i64().is_some());
@@ -100,7 +100,7 @@ impl Decoder<'_, '_> {
                 });
                 items.collect::<ParseResult<Vec<_>>>().map(Json::Array)
             }
-            Kind::TextMap => {
+            ArgumentType::TextMap => {
                 let map = value.as_map().ok_or_else(|| type_error("a map of strings"))?;
                 let mut strings = Map::new();
                 for (key, item) in map.items.iter().filter(|(_, item)| !item.is_null()) {

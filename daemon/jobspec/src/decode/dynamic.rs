@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use nomadd_text::nearest;
+use nomadd_text::closest_match;
 
 use super::BlockInstance;
 use crate::diagnostic::{ParseResult, RawDiagnostic};
@@ -19,8 +19,8 @@ pub(super) type Iteration = [(Arc<str>, Value); 1];
 pub(super) struct DynamicBlock<'t> {
     pub(super) kind: &'t str,
     pub(super) kind_span: Span,
-    head: Span,
-    brace: Span,
+    header_span: Span,
+    brace_span: Span,
     for_each: &'t Expression,
     iterator: Arc<str>,
     labels: Option<&'t Expression>,
@@ -48,7 +48,7 @@ impl<'t> DynamicBlock<'t> {
                         let mut detail = format!(
                             "An argument named {name:?} is not expected here: a dynamic block has for_each, iterator, labels and a content block."
                         );
-                        if let Some(suggestion) = nearest(name, ["for_each", "iterator", "labels"]) {
+                        if let Some(suggestion) = closest_match(name, ["for_each", "iterator", "labels"]) {
                             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
                         return Err(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
@@ -71,17 +71,17 @@ impl<'t> DynamicBlock<'t> {
                 }
             }
         }
-        let head = block.header_span();
+        let header_span = block.header_span();
         let for_each = for_each.ok_or_else(|| {
             RawDiagnostic::new(
-                head,
+                header_span,
                 "Missing required argument",
                 "The argument \"for_each\" is required, but no definition was found.",
             )
         })?;
         let content = content.ok_or_else(|| {
             RawDiagnostic::new(
-                head,
+                header_span,
                 "Missing dynamic content block",
                 "A dynamic block needs a content block, which is the body of each generated block.",
             )
@@ -90,8 +90,8 @@ impl<'t> DynamicBlock<'t> {
         Ok(Self {
             kind: &label.text,
             kind_span: label.span,
-            head,
-            brace: block.brace_span,
+            header_span,
+            brace_span: block.brace_span,
             for_each,
             iterator,
             labels,
@@ -140,8 +140,8 @@ impl<'t> DynamicBlock<'t> {
         BlockInstance {
             kind: self.kind,
             kind_span: self.kind_span,
-            header_span: self.head,
-            brace: self.brace,
+            header_span: self.header_span,
+            brace_span: self.brace_span,
             labels,
             body: self.content,
         }

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use nomadd_text::nearest;
+use nomadd_text::closest_match;
 
 use super::{ALREADY_REPORTED, Evaluator, LocalState, MAX_RECURSION, Scope, UnknownNamePolicy};
-use crate::MAX_CANDIDATES;
+use crate::MAX_SUGGESTION_CANDIDATES;
 use crate::diagnostic::{ParseResult, RawDiagnostic};
 use crate::source::Span;
 use crate::tree::{Kind, Reference, Step, StepKind};
@@ -108,7 +108,7 @@ impl Evaluator<'_> {
                     Err(diagnostic) => {
                         set_state(LocalState::Failed);
                         if diagnostic.summary != ALREADY_REPORTED {
-                            self.local_problems.borrow_mut().push(diagnostic);
+                            self.local_diagnostics.borrow_mut().push(diagnostic);
                         }
                         Err(RawDiagnostic::new(span, ALREADY_REPORTED, ""))
                     }
@@ -118,8 +118,8 @@ impl Evaluator<'_> {
     }
 
     /// Discards errors from locals, so that `try` and `can` have no side effects.
-    pub fn undo_local_problems(&self, keep_count: usize) {
-        let mut diagnostics = self.local_problems.borrow_mut();
+    pub fn discard_local_diagnostics(&self, keep_count: usize) {
+        let mut diagnostics = self.local_diagnostics.borrow_mut();
         if diagnostics.len() > keep_count {
             diagnostics.truncate(keep_count);
             if let Some(locals) = self.locals.borrow_mut().as_mut() {
@@ -194,7 +194,7 @@ fn missing_attribute<'n>(name: &str, span: Span, candidates: impl IntoIterator<I
         "Unsupported attribute",
         format!("This object does not have an attribute named {name:?}."),
     );
-    match nearest(name, candidates.into_iter().take(MAX_CANDIDATES)) {
+    match closest_match(name, candidates.into_iter().take(MAX_SUGGESTION_CANDIDATES)) {
         Some(suggestion) => diagnostic.with_hint(format!("did you mean {suggestion:?}?")),
         None => diagnostic,
     }
@@ -259,7 +259,7 @@ pub(crate) fn get_element(value: &Value, key: &Value, span: Span) -> ParseResult
                 Some(item) => Ok(item.clone()),
                 None => {
                     let diagnostic = invalid(format!("There is no element named {key:?}."));
-                    Err(match nearest(&key, map.items.keys().map(|key| &**key).take(MAX_CANDIDATES)) {
+                    Err(match closest_match(&key, map.items.keys().map(|key| &**key).take(MAX_SUGGESTION_CANDIDATES)) {
                         Some(suggestion) => diagnostic.with_hint(format!("did you mean {suggestion:?}?")),
                         None => diagnostic,
                     })

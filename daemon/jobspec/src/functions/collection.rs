@@ -262,16 +262,16 @@ fn setproduct(a: &Arguments<'_>) -> FunctionResult {
         has_set |= list.kind == ListKind::Set;
     }
     a.charge_budget(total.saturating_mul(32 + 32 * a.len() as u64))?;
-    let mut rows: Vec<Vec<Value>> = vec![Vec::new()];
+    let mut combinations: Vec<Vec<Value>> = vec![Vec::new()];
     for index in 0..a.len() {
         let list = a.list(index)?;
-        rows = rows
+        combinations = combinations
             .iter()
-            .flat_map(|row| list.items.iter().map(|item| row.iter().chain([item]).cloned().collect()))
+            .flat_map(|combination| list.items.iter().map(|item| combination.iter().chain([item]).cloned().collect()))
             .collect();
     }
     let kind = if has_set { ListKind::Set } else { ListKind::List };
-    Ok(Value::list(kind, rows.into_iter().map(Value::tuple).collect()))
+    Ok(Value::list(kind, combinations.into_iter().map(Value::tuple).collect()))
 }
 
 fn slice(a: &Arguments<'_>) -> FunctionResult {

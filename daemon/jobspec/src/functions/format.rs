@@ -4,7 +4,7 @@
 use num_bigint::BigInt;
 use num_traits::Signed as _;
 
-use super::text::reserve_result;
+use super::text::charge_result_bytes;
 use super::{Arguments, Function, FunctionError, FunctionResult, encoding};
 use crate::number::Number;
 use crate::value::{ListKind, Value};
@@ -48,15 +48,15 @@ fn formatlist(a: &Arguments<'_>) -> FunctionResult {
             ),
         ));
     }
-    let rows = (0..length).map(|row| {
+    let results = (0..length).map(|position| {
         let values: Vec<Value> = arguments
             .iter()
-            .map(|value| value.as_list().map_or_else(|| value.clone(), |list| list.items[row].clone()))
+            .map(|value| value.as_list().map_or_else(|| value.clone(), |list| list.items[position].clone()))
             .collect();
         a.charge_budget(64 * values.len() as u64)?;
         Ok(Value::text(format(a, &template, &values)?))
     });
-    Ok(Value::list(ListKind::List, rows.collect::<Result<_, FunctionError>>()?))
+    Ok(Value::list(ListKind::List, results.collect::<Result<_, FunctionError>>()?))
 }
 
 fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String, FunctionError> {
@@ -139,7 +139,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
             Some(message) => FunctionError::Argument(next_argument, message),
             None => unsupported(),
         })?;
-        reserve_result(a, text.len() as u64)?;
+        charge_result_bytes(a, text.len() as u64)?;
         pad(
             &verb,
             &text,

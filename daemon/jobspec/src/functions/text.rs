@@ -38,7 +38,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
 ];
 
 /// Rejects an oversized result before it is allocated.
-pub(super) fn reserve_result(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
+pub(super) fn charge_result_bytes(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
     if bytes > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
     }
@@ -49,7 +49,7 @@ fn indent(a: &Arguments<'_>) -> FunctionResult {
     let (spaces, text) = (a.integer(0)?, a.text(1)?);
     let spaces = usize::try_from(spaces).map_err(|_| FunctionError::Argument(0, "must not be negative".to_owned()))?;
     let newline_count = text.bytes().filter(|byte| *byte == b'\n').count();
-    reserve_result(a, (newline_count as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
+    charge_result_bytes(a, (newline_count as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
     if newline_count == 0 {
         return Ok(Value::Text(text));
     }
@@ -66,14 +66,14 @@ fn join(a: &Arguments<'_>) -> FunctionResult {
         strings.extend(a.text_list(index)?);
     }
     let size = strings.iter().fold(0, |sum, text| sum + (text.len() + separator.len()) as u64);
-    reserve_result(a, size)?;
+    charge_result_bytes(a, size)?;
     Ok(Value::text(strings.join(&separator)))
 }
 
 fn replace(a: &Arguments<'_>) -> FunctionResult {
     let (text, from, to) = (a.text(0)?, a.text(1)?, a.text(2)?);
     let count = if from.is_empty() { text.len() + 1 } else { text.len() / from.len() };
-    reserve_result(a, (count as u64).saturating_mul(to.len() as u64).saturating_add(text.len() as u64))?;
+    charge_result_bytes(a, (count as u64).saturating_mul(to.len() as u64).saturating_add(text.len() as u64))?;
     Ok(Value::text(text.replace(&*from, &to)))
 }
 

@@ -139,43 +139,43 @@ fn parse_plain_number(text: &str) -> Option<Number> {
 /// Encodes in block style, with quoted strings, sorted keys, and literal blocks for multi-line strings.
 pub(super) fn encode(value: &Value) -> String {
     let mut out = String::new();
-    write(value, 0, Placement::LineStart, &mut out);
+    write(value, 0, WritePosition::LineStart, &mut out);
     out
 }
 
 /// Where a value is written: at the start of a line, after a dash, or after a key's colon.
 #[derive(Clone, Copy, PartialEq)]
-enum Placement {
+enum WritePosition {
     LineStart,
     AfterDash,
     AfterKey,
 }
 
-fn write(value: &Value, indent: usize, placement: Placement, out: &mut String) {
+fn write(value: &Value, indent: usize, position: WritePosition, out: &mut String) {
     let pad = |out: &mut String, indent: usize| out.push_str(&" ".repeat(indent));
-    let space = if placement == Placement::LineStart { "" } else { " " };
+    let space = if position == WritePosition::LineStart { "" } else { " " };
     match value {
         Value::List(list) if !list.items.is_empty() => {
             // A list starts below its key at the key's indent. Within a list, the first dash follows on the same line.
-            let indent = if placement == Placement::AfterKey { indent.saturating_sub(2) } else { indent };
+            let indent = if position == WritePosition::AfterKey { indent.saturating_sub(2) } else { indent };
             for (index, item) in list.items.iter().enumerate() {
-                match (index, placement) {
-                    (0, Placement::AfterDash) => out.push(' '),
-                    (0, Placement::AfterKey) => {
+                match (index, position) {
+                    (0, WritePosition::AfterDash) => out.push(' '),
+                    (0, WritePosition::AfterKey) => {
                         out.push('\n');
                         pad(out, indent);
                     }
                     _ => pad(out, indent),
                 }
                 out.push('-');
-                write(item, indent + 2, Placement::AfterDash, out);
+                write(item, indent + 2, WritePosition::AfterDash, out);
             }
         }
         Value::Map(map) if !map.items.is_empty() => {
             for (index, (key, item)) in map.items.iter().enumerate() {
-                match (index, placement) {
-                    (0, Placement::AfterDash) => out.push(' '),
-                    (0, Placement::AfterKey) => {
+                match (index, position) {
+                    (0, WritePosition::AfterDash) => out.push(' '),
+                    (0, WritePosition::AfterKey) => {
                         out.push('\n');
                         pad(out, indent);
                     }
@@ -183,7 +183,7 @@ fn write(value: &Value, indent: usize, placement: Placement, out: &mut String) {
                 }
                 out.push_str(&encoding::to_json_string(&Value::text(key)));
                 out.push(':');
-                write(item, indent + 2, Placement::AfterKey, out);
+                write(item, indent + 2, WritePosition::AfterKey, out);
             }
         }
         Value::List(_) => {

@@ -3,7 +3,7 @@
 use super::service::IDENTITY;
 use super::task::{LOGS, RESOURCES, VOLUME_MOUNT};
 use super::{
-    Kind, Schema, argument, bool, duration, integer, keyed_block, labelled, map_block, repeated_block, schema,
+    ArgumentType, Schema, argument, bool, duration, integer, keyed_block, labelled, map_block, repeated_block, schema,
     schemaless, single_block, text, text_list, text_map, unsigned,
 };
 
@@ -93,7 +93,7 @@ static TRANSPARENT_PROXY: Schema = schema(
         text("uid", "UID"),
         unsigned("outbound_port", "OutboundPort"),
         text_list("exclude_inbound_ports", "ExcludeInboundPorts"),
-        argument("exclude_outbound_ports", "ExcludeOutboundPorts", Kind::IntegerList),
+        argument("exclude_outbound_ports", "ExcludeOutboundPorts", ArgumentType::IntegerList),
         text_list("exclude_outbound_cidrs", "ExcludeOutboundCIDRs"),
         text_list("exclude_uids", "ExcludeUIDs"),
         bool("no_dns", "NoDNS"),

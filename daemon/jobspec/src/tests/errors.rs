@@ -1,7 +1,7 @@
 //! Tests of the error messages for invalid job files.
 
 use super::parse_job;
-use crate::{Source, TaskError, locate};
+use crate::{Source, TaskError, locate_task_errors};
 
 /// Asserts the full error output for a file.
 fn check(text: &str, expected: &str) {
@@ -238,7 +238,7 @@ test.hcl:2,10-13: Invalid index; There is no such element: 5 is not between 0 an
 }
 
 #[test]
-fn headlines_match_nomad() {
+fn one_line_messages_match_nomad() {
     let errors = parse_job("job \"x\" {\n  group \"g\" {\n    coutn = 1\n    x {\n    }\n  }\n}\n").unwrap_err();
     let expected = "test.hcl:3,5-10: Unsupported argument; An argument named \"coutn\" is not expected here. Did you mean \"count\"?\n\
                     test.hcl:4,5-6: Unsupported block type; Blocks of type \"x\" are not expected here.";
@@ -248,7 +248,7 @@ fn headlines_match_nomad() {
 /// Returns the line and column to which a task's error is mapped.
 fn position_of(text: &str, group: &str, task: &str, path: &[&str]) -> Option<(usize, usize)> {
     let task_error = TaskError { group, task, path: path.to_vec(), message: "it is wrong" };
-    let errors = locate(Source { name: "test.hcl", text }, &[task_error]);
+    let errors = locate_task_errors(Source { name: "test.hcl", text }, &[task_error]);
     errors.0.first().map(|error| (error.line, error.column))
 }
 
@@ -271,7 +271,7 @@ fn task_errors_are_mapped_to_their_position() {
     let error = TaskError { group: "b", task: "t", path: vec!["config", "comand"], message: "\"comand\" is not known" };
     let expected =
         "test.hcl:10,9-15: Invalid task; \"comand\" is not known\n  10 |         comand = 1\n     |         ^^^^^^";
-    assert_eq!(locate(Source { name: "test.hcl", text }, &[error]).to_string(), expected);
+    assert_eq!(locate_task_errors(Source { name: "test.hcl", text }, &[error]).to_string(), expected);
 }
 
 #[test]

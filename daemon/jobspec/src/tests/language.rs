@@ -18,8 +18,8 @@ fn eval_env(lines: &str) -> Json {
     ))
 }
 
-fn parse_with_variables(text: &str, variables: Variables, strict: bool) -> Result<Json, String> {
-    let options = Options { variables, strict, ..Options::default() };
+fn parse_with_variables(text: &str, variables: Variables, rejects_undeclared_variables: bool) -> Result<Json, String> {
+    let options = Options { variables, rejects_undeclared_variables, ..Options::default() };
     let parsed = parse(Source { name: "test.hcl", text }, &options).map_err(|errors| errors.to_string())?;
     Ok(json!({ "job": parsed.job, "warnings": parsed.warnings, "variables": parsed.variables }))
 }

@@ -116,7 +116,7 @@ fn small_files_cannot_compute_enormous_values() {
 }
 
 #[test]
-fn decoding_counts_against_the_budget_before_it_allocates() {
+fn decoding_counts_against_the_memory_limit_before_it_allocates() {
     let long = |fragment: &str| format!("join(\"\", [for a in range(1000) : \"{}\"])", fragment.repeat(4_000));
     for expression in [format!("split(\",\", {})", long(",")), format!("jsondecode(\"[${{{}}}0]\")", long("0,"))] {
         let error = eval(&expression).unwrap_err();

@@ -43,7 +43,7 @@ pub(super) fn canonicalize_group(submitted: spec::TaskGroup, context: &JobContex
     } = submitted;
     let name: SharedStr = name.unwrap_or_default().into();
     let count = match count.unwrap_or(1) {
-        0 if context.kind == JobType::System => 1,
+        0 if context.job_type == JobType::System => 1,
         count => count,
     };
     let restart_policy = RestartPolicy::from(restart_policy.unwrap_or_default());

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    FlatFields, Kind, diff_block, diff_fields, diff_flat, diff_keyed_blocks, diff_scalar_block, diff_set,
+    DiffType, FlatFields, diff_block, diff_fields, diff_flat, diff_keyed_blocks, diff_scalar_block, diff_set,
     diff_set_with, diff_string_set, edited_if, flatten, index_by,
 };
 use super::{Detail, diff_spreads, list_field, service, task};
@@ -24,11 +24,11 @@ pub(super) fn diff_groups(old: Option<&Job>, new: Option<&Job>, detail: Detail) 
 }
 
 fn diff_group(name: &SharedStr, old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> TaskGroupDiff {
-    let kind = match Kind::from_sides(old, new) {
-        Kind::Edited => edited_if(old != new),
+    let kind = match DiffType::from_presence(old, new) {
+        DiffType::Edited => edited_if(old != new),
         kind => kind,
     };
-    if kind == Kind::None {
+    if kind == DiffType::None {
         let tasks =
             task::diff_tasks(list_field(old, |group| &group.tasks), list_field(new, |group| &group.tasks), detail);
         return TaskGroupDiff { name: name.to_string(), tasks, kind: kind.into(), ..TaskGroupDiff::default() };
@@ -137,12 +137,12 @@ pub(super) fn diff_scaling(
     };
     let policy_diff = diff_flat("Policy", &policy(old), &policy(new), detail);
     let fields = diff_fields(&flatten(old, SKIP), &flatten(new, SKIP), detail);
-    let differs = policy_diff.is_some() || fields.iter().any(|field| field.kind != Kind::None.as_str());
+    let differs = policy_diff.is_some() || fields.iter().any(|field| field.kind != DiffType::None.as_str());
     differs.then(|| ObjectDiff {
         fields,
         name: "Scaling".into(),
         objects: policy_diff.into_iter().collect(),
-        kind: Kind::from_sides(old, new).into(),
+        kind: DiffType::from_presence(old, new).into(),
     })
 }
 
@@ -187,7 +187,7 @@ fn diff_network(old: Option<&NetworkResource>, new: Option<&NetworkResource>, de
     let cni = |network: Option<&NetworkResource>| network.and_then(|network| network.cni.clone());
     objects.extend(diff_scalar_block("CNIConfig", cni(old).as_ref(), cni(new).as_ref(), &[], detail));
     let fields = diff_fields(&flat_fields(old), &flat_fields(new), detail);
-    Some(ObjectDiff { fields, name: "Network".into(), objects, kind: Kind::from_sides(old, new).into() })
+    Some(ObjectDiff { fields, name: "Network".into(), objects, kind: DiffType::from_presence(old, new).into() })
 }
 
 fn diff_ports(name: &str, old: &[Port], new: &[Port], detail: Detail) -> Vec<ObjectDiff> {

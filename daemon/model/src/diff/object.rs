@@ -14,14 +14,14 @@ use crate::plan::{FieldDiff, ObjectDiff};
 
 /// The type of change to a field or block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum DiffType {
     None,
     Added,
     Deleted,
     Edited,
 }
 
-impl Kind {
+impl DiffType {
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::None => "None",
@@ -32,7 +32,7 @@ impl Kind {
     }
 
     /// The type of change, given whether the old and the new block exist.
-    pub(super) fn from_sides<T>(old: Option<&T>, new: Option<&T>) -> Self {
+    pub(super) fn from_presence<T>(old: Option<&T>, new: Option<&T>) -> Self {
         match (old, new) {
             (None, None) => Self::None,
             (None, Some(_)) => Self::Added,
@@ -42,15 +42,15 @@ impl Kind {
     }
 }
 
-impl From<Kind> for String {
-    fn from(kind: Kind) -> Self {
+impl From<DiffType> for String {
+    fn from(kind: DiffType) -> Self {
         kind.as_str().to_owned()
     }
 }
 
 /// Returns `Edited` if the sides differ, and `None` otherwise.
-pub(super) fn edited_if(differs: bool) -> Kind {
-    if differs { Kind::Edited } else { Kind::None }
+pub(super) fn edited_if(differs: bool) -> DiffType {
+    if differs { DiffType::Edited } else { DiffType::None }
 }
 
 /// The fields of a block as strings, by name.
@@ -123,29 +123,29 @@ pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> FlatFields {
 /// The changed fields, sorted by name. `Detail::Context` includes unchanged ones.
 pub(super) fn diff_fields(old: &FlatFields, new: &FlatFields, detail: Detail) -> Vec<FieldDiff> {
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let side = |flat: &FlatFields, name| flat.get(name).cloned().unwrap_or_default();
+    let value_of = |flat: &FlatFields, name| flat.get(name).cloned().unwrap_or_default();
     names
         .into_iter()
-        .map(|name| diff_field(name, side(old, name), side(new, name)))
-        .filter(|field| detail == Detail::Context || field.kind != Kind::None.as_str())
+        .map(|name| diff_field(name, value_of(old, name), value_of(new, name)))
+        .filter(|field| detail == Detail::Context || field.kind != DiffType::None.as_str())
         .collect()
 }
 
 fn diff_field(name: &str, old: String, new: String) -> FieldDiff {
     let kind = match (old.as_str(), new.as_str()) {
-        (old, new) if old == new => Kind::None,
-        ("", _) => Kind::Added,
-        (_, "") => Kind::Deleted,
-        _ => Kind::Edited,
+        (old, new) if old == new => DiffType::None,
+        ("", _) => DiffType::Added,
+        (_, "") => DiffType::Deleted,
+        _ => DiffType::Edited,
     };
     FieldDiff { annotations: Vec::new(), name: name.to_owned(), new, old, kind: kind.into() }
 }
 
 /// Diffs a set of strings, with one field per string.
 pub(super) fn diff_string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Detail) -> Option<ObjectDiff> {
-    let side =
+    let to_set =
         |strings: &[T]| -> BTreeSet<String> { strings.iter().map(|string| string.as_ref().to_owned()).collect() };
-    let (old, new) = (side(old), side(new));
+    let (old, new) = (to_set(old), to_set(new));
     let mut fields: Vec<FieldDiff> =
         new.difference(&old).map(|string| diff_field(name, String::new(), string.clone())).collect();
     let added = !fields.is_empty();
@@ -153,9 +153,9 @@ pub(super) fn diff_string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], d
         old.difference(&new).map(|string| diff_field(name, string.clone(), String::new())).collect();
     let kind = match (added, !deleted.is_empty()) {
         (false, false) => return None,
-        (true, false) => Kind::Added,
-        (false, true) => Kind::Deleted,
-        (true, true) => Kind::Edited,
+        (true, false) => DiffType::Added,
+        (false, true) => DiffType::Deleted,
+        (true, true) => DiffType::Edited,
     };
     fields.extend(deleted);
     if detail == Detail::Context {
@@ -179,11 +179,11 @@ pub(super) fn diff_scalar_block<T: Serialize>(
 /// Like `diff_scalar_block`, for fields that are already flattened.
 pub(super) fn diff_flat(name: &str, old: &FlatFields, new: &FlatFields, detail: Detail) -> Option<ObjectDiff> {
     let fields = diff_fields(old, new, detail);
-    let has_kind = |kind: Kind| fields.iter().any(|field| field.kind == kind.as_str());
-    let kind = match (has_kind(Kind::Edited), has_kind(Kind::Added), has_kind(Kind::Deleted)) {
-        (true, ..) | (_, true, true) => Kind::Edited,
-        (_, true, false) => Kind::Added,
-        (_, false, true) => Kind::Deleted,
+    let has_kind = |kind: DiffType| fields.iter().any(|field| field.kind == kind.as_str());
+    let kind = match (has_kind(DiffType::Edited), has_kind(DiffType::Added), has_kind(DiffType::Deleted)) {
+        (true, ..) | (_, true, true) => DiffType::Edited,
+        (_, true, false) => DiffType::Added,
+        (_, false, true) => DiffType::Deleted,
         (false, false, false) => return None,
     };
     Some(ObjectDiff { fields, name: name.to_owned(), objects: Vec::new(), kind: kind.into() })
@@ -202,7 +202,7 @@ pub(super) fn diff_block<T: Serialize + PartialEq>(
         return None;
     }
     let fields = diff_fields(&flatten(old, skip), &flatten(new, skip), detail);
-    Some(ObjectDiff { fields, name: name.to_owned(), objects, kind: Kind::from_sides(old, new).into() })
+    Some(ObjectDiff { fields, name: name.to_owned(), objects, kind: DiffType::from_presence(old, new).into() })
 }
 
 /// Diffs an unordered list of blocks with scalar fields.

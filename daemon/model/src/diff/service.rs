@@ -72,7 +72,8 @@ fn diff_check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: De
             fields: Vec::new(),
             name: "Header".into(),
             objects: header_diffs,
-            kind: super::object::Kind::from_sides(present(&old_header).as_ref(), present(&new_header).as_ref()).into(),
+            kind: super::object::DiffType::from_presence(present(&old_header).as_ref(), present(&new_header).as_ref())
+                .into(),
         });
     }
     let restart = |check: Option<&ServiceCheck>| check.and_then(|check| check.check_restart.clone());

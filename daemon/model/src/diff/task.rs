@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    Kind, diff_block, diff_fields, diff_flat, diff_keyed_blocks, diff_scalar_block, diff_set, diff_set_with,
+    DiffType, diff_block, diff_fields, diff_flat, diff_keyed_blocks, diff_scalar_block, diff_set, diff_set_with,
     diff_string_set, edited_if, flatten, flatten_deep, index_by,
 };
 use super::{Detail, group, list_field, service};
@@ -22,12 +22,12 @@ pub(super) fn diff_tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<Task
 }
 
 fn diff_task(name: &SharedStr, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
-    let kind = match Kind::from_sides(old, new) {
-        Kind::Edited => edited_if(old != new),
+    let kind = match DiffType::from_presence(old, new) {
+        DiffType::Edited => edited_if(old != new),
         kind => kind,
     };
     let mut diff = TaskDiff { name: name.to_string(), kind: kind.into(), ..TaskDiff::default() };
-    if kind != Kind::None {
+    if kind != DiffType::None {
         diff.fields = diff_fields(&flatten(old, &["Name"]), &flatten(new, &["Name"]), Detail::Changed);
         diff.objects = diff_task_objects(old, new, detail);
     }
@@ -58,7 +58,7 @@ fn diff_task_objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> 
     let config = diff_flat("Config", &config(old), &config(new), detail).map(|mut config| {
         // A configuration that is present on both sides counts as edited, even if a key was only added.
         if old.is_some_and(|task| !task.config.is_empty()) && new.is_some_and(|task| !task.config.is_empty()) {
-            config.kind = Kind::Edited.into();
+            config.kind = DiffType::Edited.into();
         }
         config
     });

@@ -106,13 +106,13 @@ impl Job {
         set_default(&mut self.region, "global".into());
         set_default(&mut self.kind, JobType::Service.as_str().into());
         // An invalid job type is rejected later. As in Nomad, it gets the batch defaults here.
-        let kind = self.kind.as_deref().unwrap_or_default().parse().unwrap_or(JobType::Batch);
+        let job_type = self.kind.as_deref().unwrap_or_default().parse().unwrap_or(JobType::Batch);
         if let Some(periodic) = &mut self.periodic {
             periodic.fill_defaults();
         }
         match &mut self.update {
             Some(update) => update.fill_defaults(),
-            None if matches!(kind, JobType::Service | JobType::System) => {
+            None if matches!(job_type, JobType::Service | JobType::System) => {
                 let mut update = UpdateStrategy::default();
                 update.fill_defaults();
                 self.update = Some(update);
@@ -124,7 +124,7 @@ impl Job {
         }
         let mut groups = self.task_groups.take();
         for group in groups.iter_mut().flatten() {
-            group.fill_defaults(self, kind);
+            group.fill_defaults(self, job_type);
         }
         self.task_groups = groups;
         for spread in self.spreads.iter_mut().flatten() {

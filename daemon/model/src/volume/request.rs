@@ -107,13 +107,13 @@ impl VolumeRequest {
     }
 
     /// Whether the source contains [`ALLOC_INDEX_PLACEHOLDER`].
-    pub fn is_indexed(&self) -> bool {
+    pub fn source_has_alloc_index(&self) -> bool {
         self.source.contains(ALLOC_INDEX_PLACEHOLDER)
     }
 
     /// Whether each allocation gets a volume of its own.
     pub fn is_per_allocation(&self) -> bool {
-        self.per_alloc || self.is_indexed()
+        self.per_alloc || self.source_has_alloc_index()
     }
 
     /// The name or ID of the volume for the allocation with this index.

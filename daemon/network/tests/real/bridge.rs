@@ -63,7 +63,7 @@ fn host_port_is_forwarded_and_teardown_is_complete() {
             output.contains("lo ") && output.contains("127.0.0.1/8") && output.contains(&attachment.address),
             "{output}"
         );
-        let hosts_mount = attachment.files.iter().find(|(_, target)| target.ends_with("hosts")).unwrap();
+        let hosts_mount = attachment.file_mounts.iter().find(|(_, target)| target.ends_with("hosts")).unwrap();
         let text = std::fs::read_to_string(&hosts_mount.0).unwrap();
         assert!(
             text.contains(&format!("{} web", attachment.address)) && text.contains("172.26.64.1 _gateway\n"),
@@ -274,7 +274,8 @@ fn custom_cni_network_is_set_up_from_its_conflist() {
         let attachment = networks.attach(&request("a-1", Mode::Cni("mine".to_owned()))).await.unwrap();
         assert!(attachment.address.starts_with("172.26.200."), "{attachment:?}");
         assert_eq!(attachment.dns.clone().unwrap().servers, Some(vec!["10.9.9.9".to_owned()]));
-        let resolv_conf_mount = attachment.files.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
+        let resolv_conf_mount =
+            attachment.file_mounts.iter().find(|(_, target)| target.ends_with("resolv.conf")).unwrap();
         assert!(std::fs::read_to_string(&resolv_conf_mount.0).unwrap().contains("nameserver 10.9.9.9"));
         networks.detach("a-1").await.unwrap();
         assert_eq!(test_host.leftovers(), NO_LEFTOVERS);

@@ -16,9 +16,9 @@ const PORT: u16 = 4053;
 
 fn start_agent(test_host: &TestHost) -> (Arc<TaskResolver>, Arc<Networks>) {
     let bridge = BridgeTarget { interface: "nomad".into(), gateway: Ipv4Addr::new(172, 26, 64, 1), port: PORT };
-    let file = test_host.directory.path().join("resolv.conf");
-    let settings = Config { file, host_port: PORT, bridge: Some(bridge), forwarded_ttl: 77 };
-    let resolver = Arc::new(TaskResolver::new(settings, test_host.runtime.pool.clone()));
+    let host_resolv_conf_path = test_host.directory.path().join("resolv.conf");
+    let settings = Config { host_resolv_conf_path, loopback_dns_port: PORT, bridge: Some(bridge), forwarded_ttl: 77 };
+    let resolver = Arc::new(TaskResolver::new(settings, test_host.runtime.blocking_pool.clone()));
     let mut config = test_host.config();
     config.discovery.resolver = Some(Arc::clone(&resolver));
     (resolver, test_host.networks(config))

@@ -33,7 +33,7 @@ use crate::process::Failure;
 /// How long unpacking may go on after the download's own timeout.
 const UNPACK_GRACE: Duration = Duration::from_secs(60);
 /// The file or directory in the staging directory where the child leaves the result.
-const RESULT: &str = "result";
+const RESULT_NAME: &str = "result";
 
 /// A message from one of the threads that read the pipes.
 enum Message {
@@ -79,7 +79,7 @@ fn run() -> Result<(), Failure> {
     // Nothing may write to the staging directory while it is inspected.
     drop(child);
     downloaded?;
-    install::install(&staging.path().join(RESULT), &destination, artifact.owner, config)
+    install::install(&staging.path().join(RESULT_NAME), &destination, artifact.owner, config)
 }
 
 fn read_request() -> Result<(ArtifactRequest, Source), Failure> {
@@ -111,16 +111,16 @@ fn report(event: &ArtifactEvent) {
 
 /// Returns the download timeout and the configuration key that sets it.
 fn download_timeout(config: &ArtifactConfig, getter: Getter) -> Option<(Duration, &'static str)> {
-    let (duration, key) = match getter {
+    let (duration, config_key) = match getter {
         Getter::Http => (config.http_read_timeout, "http_read_timeout"),
         Getter::Git => (config.git_timeout, "git_timeout"),
         Getter::S3 => (config.s3_timeout, "s3_timeout"),
     };
-    (!duration.is_zero()).then_some((duration, key))
+    (!duration.is_zero()).then_some((duration, config_key))
 }
 
-fn timeout_failure((duration, key): (Duration, &str)) -> Failure {
-    Failure::recoverable(format!("it did not finish within {duration:?} (client.artifact.{key})"))
+fn timeout_failure((duration, config_key): (Duration, &str)) -> Failure {
+    Failure::recoverable(format!("it did not finish within {duration:?} (client.artifact.{config_key})"))
 }
 
 fn disk_failure(error: &io::Error) -> Failure {
@@ -135,7 +135,7 @@ fn disk_failure(error: &io::Error) -> Failure {
 /// Forwards progress events until the child has finished.
 fn forward_progress(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Result<(), Failure> {
     let started = Instant::now();
-    let (duration, key) = timeout.unwrap_or((Duration::MAX, ""));
+    let (duration, config_key) = timeout.unwrap_or((Duration::MAX, ""));
     loop {
         match messages.recv_timeout(duration.saturating_add(UNPACK_GRACE).saturating_sub(started.elapsed())) {
             Ok(Message::Event(ArtifactEvent::Done)) => return Ok(()),
@@ -149,7 +149,7 @@ fn forward_progress(messages: &Receiver<Message>, timeout: Option<(Duration, &st
                     "the download process exited without a result; its memory limit is 512 MB",
                 ));
             }
-            Err(RecvTimeoutError::Timeout) => return Err(timeout_failure((duration, key))),
+            Err(RecvTimeoutError::Timeout) => return Err(timeout_failure((duration, config_key))),
         }
     }
 }

@@ -47,7 +47,7 @@ fn open_dir(parent_fd: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> 
 struct LayerCopier<'a> {
     /// The destination directory.
     root: &'a OwnedFd,
-    space: SpaceMonitor,
+    free_space_monitor: SpaceMonitor,
     /// How many more bytes may be copied before the layer exceeds its size limit.
     bytes_left: u64,
     /// The destination paths of hard-linked files copied so far, by device and inode.
@@ -57,8 +57,8 @@ struct LayerCopier<'a> {
 impl<'a> LayerCopier<'a> {
     fn new(root: &'a OwnedFd) -> io::Result<Self> {
         let Limits { max_layer_bytes, min_free_bytes, .. } = Limits::default();
-        let space = SpaceMonitor::new(root.try_clone()?.into(), min_free_bytes);
-        Ok(Self { root, space, bytes_left: max_layer_bytes, hard_links: BTreeMap::new() })
+        let free_space_monitor = SpaceMonitor::new(root.try_clone()?.into(), min_free_bytes);
+        Ok(Self { root, free_space_monitor, bytes_left: max_layer_bytes, hard_links: BTreeMap::new() })
     }
 
     /// Merges `from` into `to`, which is at `path` below the destination.
@@ -83,7 +83,7 @@ impl<'a> LayerCopier<'a> {
             if existing.is_some() && !(existing_is_directory && kind == FileType::Directory) {
                 remove_entry(to, &name, existing_is_directory)?;
             }
-            self.space.record_write(space::BYTES_PER_ENTRY)?;
+            self.free_space_monitor.record_write(space::BYTES_PER_ENTRY)?;
             let relative = path.join(OsStr::from_bytes(name.as_bytes()));
             match kind {
                 FileType::CharacterDevice if entry_stat.st_rdev == 0 => {}
@@ -135,7 +135,7 @@ impl<'a> LayerCopier<'a> {
         let create_flags = flags | OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
         let target = rustix::fs::openat(to, name, create_flags, Mode::from(0o600))?;
         let (mut reader, mut writer) = (std::fs::File::from(source), std::fs::File::from(target));
-        self.space.copy(&mut reader, &mut writer)?;
+        self.free_space_monitor.copy(&mut reader, &mut writer)?;
         apply_metadata(&reader.into(), &writer.into(), stat)
     }
 }

@@ -186,8 +186,11 @@ mod tests {
             Err(fragment) => {
                 let Failure { reason, .. } = found.unwrap_err();
                 assert!(reason.contains(fragment) && !reason.contains("hunter2"), "{reason}");
-                let soft = Credentials { soft_fail: true, ..credentials };
-                assert_eq!(find(&soft, Reference::parse(image).unwrap().registry()).unwrap(), RegistryAuth::Anonymous);
+                let soft_fail_credentials = Credentials { soft_fail: true, ..credentials };
+                assert_eq!(
+                    find(&soft_fail_credentials, Reference::parse(image).unwrap().registry()).unwrap(),
+                    RegistryAuth::Anonymous
+                );
             }
         }
     }

@@ -67,8 +67,8 @@ fn run(argument: &str) -> Result<Digest, Failure> {
         };
     // Store the image under its digest: under its tag alone, it would replace the registry's image for every job on
     // this host.
-    let name = if reference.digest().is_some() { reference.clone() } else { reference.pinned(manifest) };
-    store.put_name(&name, manifest, None).map_err(Failure::from_host_error)?;
+    let stored_name = if reference.digest().is_some() { reference.clone() } else { reference.with_digest(manifest) };
+    store.put_name(&stored_name, manifest, None).map_err(Failure::from_host_error)?;
     store.sync(&new_layers).map_err(Failure::from_host_error)?;
     Ok(manifest)
 }
@@ -90,12 +90,14 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     let mut options = File::options();
     let mut decompressed =
         options.read(true).write(true).create_new(true).open(&path).map_err(Failure::from_host_error)?;
-    let mut space =
+    let mut free_space_monitor =
         SpaceMonitor::new(decompressed.try_clone().map_err(Failure::from_host_error)?, limits.min_free_bytes);
     // Only the open descriptor is needed.
     std::fs::remove_file(&path).map_err(Failure::from_host_error)?;
     let max = limits.max_layer_bytes;
-    let written = space.check().and_then(|()| space.copy(&mut decoder.take(max + 1), &mut decompressed));
+    let written = free_space_monitor
+        .check()
+        .and_then(|()| free_space_monitor.copy(&mut decoder.take(max + 1), &mut decompressed));
     let written = written.map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::disk_full(),
         _ => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),
@@ -205,11 +207,11 @@ impl Loader<'_> {
             tags(image).iter().any(|tag| Reference::parse(tag).is_ok_and(|tag| tag == *self.reference))
         };
         // `docker save` does not record the digests of images.
-        let is_pinned = self.reference.digest().is_some();
+        let has_digest = self.reference.digest().is_some();
         let image = match (images.iter().find(is_requested), &images[..]) {
-            (Some(image), _) if !is_pinned => image,
+            (Some(image), _) if !has_digest => image,
             // A single untagged image gets the name that the job uses.
-            (None, [only]) if !is_pinned && tags(only).is_empty() => only,
+            (None, [only]) if !has_digest && tags(only).is_empty() => only,
             _ => return Err(self.not_found(images.iter().flat_map(tags))),
         };
         let config = self.read_document(&image.config)?;
@@ -253,10 +255,10 @@ impl Loader<'_> {
             let name = |key: &str| entry.annotations.as_ref().and_then(|annotations| annotations.get(key)).cloned();
             name("io.containerd.image.name").or_else(|| name("org.opencontainers.image.ref.name"))
         };
-        let pinned = self.reference.digest();
+        let requested_digest = self.reference.digest();
         // An OCI layout may name an image by its tag alone. A digest identifies it regardless of its name.
         let is_requested = |entry: &&Descriptor| {
-            if let Some(digest) = pinned {
+            if let Some(digest) = requested_digest {
                 return entry.digest == *digest;
             }
             let name = entry_name(entry);
@@ -265,7 +267,7 @@ impl Loader<'_> {
         };
         let entry = match (index.manifests.iter().find(is_requested), &index.manifests[..]) {
             (Some(entry), _) => entry,
-            (None, [only]) if pinned.is_none() && entry_name(only).is_none() => only,
+            (None, [only]) if requested_digest.is_none() && entry_name(only).is_none() => only,
             _ => return Err(self.not_found(index.manifests.iter().filter_map(entry_name))),
         };
         let mut digest = entry.digest;

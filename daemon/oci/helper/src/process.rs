@@ -45,10 +45,10 @@ pub fn set_resource_limits() -> io::Result<()> {
     // the agent is low.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // Copying keeps a descriptor open for each directory level.
-    let hard = rustix::process::getrlimit(Resource::Nofile).maximum;
+    let hard_limit = rustix::process::getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
-        Rlimit { current: hard.map_or(Some(4096), |hard| Some(hard.min(4096))), maximum: hard },
+        Rlimit { current: hard_limit.map_or(Some(4096), |hard_limit| Some(hard_limit.min(4096))), maximum: hard_limit },
     )?;
     Ok(setrlimit(Resource::Core, fixed_limit(0))?)
 }

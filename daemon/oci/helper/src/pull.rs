@@ -112,7 +112,7 @@ struct Pull<'a> {
 struct PulledImage {
     manifest: Digest,
     layers: Vec<Digest>,
-    _pin: StoreLock,
+    _gc_lock: StoreLock,
 }
 
 #[derive(Default)]
@@ -188,8 +188,8 @@ impl Pull<'_> {
         futures_util::stream::iter(downloads).buffer_unordered(MAX_CONCURRENT_LAYERS).try_collect::<()>().await?;
         let layers = layers.iter().map(|layer| layer.digest).collect();
         let manifest = pull_lease.manifest();
-        let pin = pull_lease.finish(self.reference, remote_digest).map_err(Failure::from_host_error)?;
-        Ok(PulledImage { manifest, layers, _pin: pin })
+        let gc_lock = pull_lease.finish(self.reference, remote_digest).map_err(Failure::from_host_error)?;
+        Ok(PulledImage { manifest, layers, _gc_lock: gc_lock })
     }
 
     /// Returns the stored image if its tag still resolves to the same digest. A HEAD request does not count against a
@@ -198,9 +198,9 @@ impl Pull<'_> {
         let store_lock = self.store.lock_shared().ok()?;
         let remote_digest = self.store.read_name(self.reference)?.remote_digest?;
         let image = self.store.find(self.reference, &self.platform).ok()??;
-        let pin = self.store.pin_image(&image.manifest).ok()?;
+        let gc_lock = self.store.protect_image_from_gc(&image.manifest).ok()?;
         drop(store_lock);
-        let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _pin: pin };
+        let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _gc_lock: gc_lock };
         (registry.resolve_digest().await? == remote_digest).then_some(pulled_image)
     }
 

@@ -14,21 +14,21 @@ pub const BYTES_PER_ENTRY: u64 = 16 << 10;
 
 /// A monitor of a disk's free bytes and inodes.
 pub struct SpaceMonitor {
-    disk: File,
+    file_on_disk: File,
     min_free_bytes: u64,
     unchecked_bytes: u64,
 }
 
 impl SpaceMonitor {
     /// Monitors the file system that holds `file_on_disk`, keeping `min_free_bytes` (the reserve) free.
-    pub fn new(disk: File, min_free_bytes: u64) -> Self {
-        Self { disk, min_free_bytes, unchecked_bytes: 0 }
+    pub fn new(file_on_disk: File, min_free_bytes: u64) -> Self {
+        Self { file_on_disk, min_free_bytes, unchecked_bytes: 0 }
     }
 
     /// Fails if free space is below the reserve.
     pub fn check(&mut self) -> io::Result<()> {
         self.unchecked_bytes = 0;
-        let stats = rustix::fs::fstatvfs(&self.disk)?;
+        let stats = rustix::fs::fstatvfs(&self.file_on_disk)?;
         // File systems that allocate inodes dynamically report a total of zero.
         let min_free_inodes = (self.min_free_bytes / BYTES_PER_ENTRY).min(stats.f_files / 10);
         match stats.f_bavail.saturating_mul(stats.f_frsize) < self.min_free_bytes || stats.f_favail < min_free_inodes {

@@ -70,14 +70,14 @@ fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     unpacker.finish()?;
     // Drain the input so that the writer sees no closed pipe. Trailing data is part of the digest.
     io::copy(&mut input, &mut io::sink()).map_err(Failure::from_host_error)?;
-    Ok((unpacker.bytes, unpacker.entries))
+    Ok((unpacker.unpacked_bytes, unpacker.entry_count))
 }
 
 struct Unpacker<'a> {
     limits: &'a Limits,
-    space: SpaceMonitor,
-    bytes: u64,
-    entries: u64,
+    free_space_monitor: SpaceMonitor,
+    unpacked_bytes: u64,
+    entry_count: u64,
     /// Directory timestamps, applied last because adding entries changes them.
     directory_times: BTreeMap<PathBuf, Timestamps>,
     buffer: Vec<u8>,
@@ -85,9 +85,16 @@ struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     fn new(limits: &'a Limits) -> io::Result<Self> {
-        let mut space = SpaceMonitor::new(File::open("/")?, limits.min_free_bytes);
-        space.check()?;
-        Ok(Self { limits, space, bytes: 0, entries: 0, directory_times: BTreeMap::new(), buffer: vec![0; 256 << 10] })
+        let mut free_space_monitor = SpaceMonitor::new(File::open("/")?, limits.min_free_bytes);
+        free_space_monitor.check()?;
+        Ok(Self {
+            limits,
+            free_space_monitor,
+            unpacked_bytes: 0,
+            entry_count: 0,
+            directory_times: BTreeMap::new(),
+            buffer: vec![0; 256 << 10],
+        })
     }
 
     fn unpack_archive(&mut self, reader: impl Read) -> Result<(), Failure> {
@@ -95,12 +102,12 @@ impl<'a> Unpacker<'a> {
         while let Some(entry) = archive.next_entry().map_err(archive_failure)? {
             let path = image_path(&entry.path).map_err(Failure::unrecoverable)?;
             let new_entries = 1 + count_missing_parents(&path);
-            self.entries += new_entries;
-            if self.entries > self.limits.max_layer_entries {
+            self.entry_count += new_entries;
+            if self.entry_count > self.limits.max_layer_entries {
                 let reason = format!("it has more than {} files", self.limits.max_layer_entries);
                 return Err(Failure::unrecoverable(reason));
             }
-            self.space
+            self.free_space_monitor
                 .record_write(new_entries * space::BYTES_PER_ENTRY)
                 .map_err(|error| EntryError::Io(error).into_failure(&path))?;
             self.unpack_entry(&entry, &path, &mut archive).map_err(|entry_error| entry_error.into_failure(&path))?;
@@ -191,8 +198,8 @@ impl<'a> Unpacker<'a> {
     }
 
     fn unpack_file<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), EntryError> {
-        self.bytes = self.bytes.saturating_add(entry.size);
-        if self.bytes > self.limits.max_layer_bytes {
+        self.unpacked_bytes = self.unpacked_bytes.saturating_add(entry.size);
+        if self.unpacked_bytes > self.limits.max_layer_bytes {
             let max = self.limits.max_layer_bytes >> 20;
             return Err(EntryError::Rejected(format!("with it the layer is larger than {max} MB unpacked")));
         }
@@ -206,7 +213,7 @@ impl<'a> Unpacker<'a> {
                 break;
             }
             file.write_all(&self.buffer[..read])?;
-            self.space.record_write(read as u64)?;
+            self.free_space_monitor.record_write(read as u64)?;
         }
         rustix::fs::fchown(&file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
         rustix::fs::fchmod(&file, Mode::from_bits_truncate(entry.mode))?;

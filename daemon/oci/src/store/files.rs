@@ -47,19 +47,19 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     }
     let dir = openat(CWD, top, DIRECTORY_FLAGS, Mode::empty())?;
-    let mut moved = 0;
+    let mut moved_count = 0;
     loop {
-        let before = moved;
-        clear_dir(&dir, &dir, MAX_DEPTH, &mut moved)?;
-        if moved == before {
+        let before = moved_count;
+        clear_dir(&dir, &dir, MAX_DEPTH, &mut moved_count)?;
+        if moved_count == before {
             return fs::remove_dir(top);
         }
     }
 }
 
-/// Empties a directory, moving subtrees deeper than `levels` to `top` for the next round. Moving is the exception
+/// Empties a directory, moving subtrees deeper than `remaining_depth` to `top` for the next round. Moving is the exception
 /// because it fails across subvolumes, from an overlay's lower layer, and possibly on a full disk.
-fn clear_dir(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Result<()> {
+fn clear_dir(dir: &OwnedFd, top: &OwnedFd, remaining_depth: u32, moved_count: &mut u64) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -77,19 +77,19 @@ fn clear_dir(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::
         };
         match removed {
             // File systems differ in which of these errors they return.
-            Err(Errno::NOTEMPTY | Errno::EXIST) if levels > 0 => {
-                clear_dir(&openat(dir, name, DIRECTORY_FLAGS, Mode::empty())?, top, levels - 1, moved)?;
+            Err(Errno::NOTEMPTY | Errno::EXIST) if remaining_depth > 0 => {
+                clear_dir(&openat(dir, name, DIRECTORY_FLAGS, Mode::empty())?, top, remaining_depth - 1, moved_count)?;
                 unlinkat(dir, name, AtFlags::REMOVEDIR)?;
             }
             Err(Errno::NOTEMPTY | Errno::EXIST) => {
                 // An empty directory with that name is replaced; on any other collision, try the next name.
-                while let Err(error) = renameat(dir, name, top, format!("moved.{moved}")) {
+                while let Err(error) = renameat(dir, name, top, format!("moved.{moved_count}")) {
                     match error {
-                        Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR => *moved += 1,
+                        Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR => *moved_count += 1,
                         error => return Err(error.into()),
                     }
                 }
-                *moved += 1;
+                *moved_count += 1;
             }
             removed => removed?,
         }

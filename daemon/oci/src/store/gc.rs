@@ -166,8 +166,8 @@ impl Store {
     }
 
     /// Moves unsynced layers from an earlier boot to the trash. Requires the exclusive store lock.
-    pub(super) fn trash_torn_layers(&self) {
-        let is_torn = |path: &Path| {
+    pub(super) fn trash_unsynced_layers(&self) {
+        let may_be_incomplete = |path: &Path| {
             // Keep the layer on a transient read error, such as too many open files, because it may be in use.
             let Ok(text) = files::read_optional(&path.join("about.json"), 4096) else { return false };
             let layer_metadata = text.and_then(|text| serde_json::from_slice::<super::LayerMetadata>(&text).ok());
@@ -176,7 +176,7 @@ impl Store {
                 .is_none_or(|layer_metadata| is_earlier_boot(&layer_metadata.boot_id) && !path.join("synced").exists())
         };
         let entries = fs::read_dir(self.root.join("layers")).into_iter().flatten().flatten();
-        for path in entries.map(|entry| entry.path()).filter(|path| is_torn(path)) {
+        for path in entries.map(|entry| entry.path()).filter(|path| may_be_incomplete(path)) {
             if let Err(error) = self.move_to_trash(&path) {
                 tracing::warn!(%error, path = %path.display(), "cannot remove a layer that may be incomplete after a crash");
             }

@@ -15,7 +15,7 @@ pub struct PullLease {
     manifest: Digest,
     /// A digest-only reference, because no tag may refer to an incomplete image.
     name: Reference,
-    pin: StoreLock,
+    gc_lock: StoreLock,
 }
 
 impl Store {
@@ -25,12 +25,12 @@ impl Store {
         let _store_lock = self.lock_shared()?;
         self.put_blob(config)?;
         let manifest = self.put_blob(manifest)?;
-        let pin = self.pin_image(&manifest)?;
-        let name = reference.pinned(manifest);
+        let gc_lock = self.protect_image_from_gc(&manifest)?;
+        let name = reference.with_digest(manifest);
         if self.read_name(&name).is_none() {
             self.put_name(&name, manifest, None)?;
         }
-        Ok(PullLease { store: self.clone(), manifest, name, pin })
+        Ok(PullLease { store: self.clone(), manifest, name, gc_lock })
     }
 }
 
@@ -56,7 +56,7 @@ impl PullLease {
             // Another pull may have removed it. Garbage collection removes any leftover.
             drop(fs::remove_file(self.store.name_path(&self.name)));
         }
-        Ok(self.pin)
+        Ok(self.gc_lock)
     }
 }
 
@@ -97,15 +97,15 @@ mod tests {
         store.begin_layer(&second).unwrap();
         assert_eq!(run_gc(&store, 0), 0);
         let is_stored = |name: &Reference| store.find(name, &Platform::host()).unwrap().is_some();
-        let pinned = reference.pinned(lease.manifest());
-        assert!(!is_stored(&pinned) && !is_stored(&reference), "the image is incomplete");
+        let by_digest = reference.with_digest(lease.manifest());
+        assert!(!is_stored(&by_digest) && !is_stored(&reference), "the image is incomplete");
         store.finish_layer(&second, 1, 1).unwrap();
         drop(lock);
-        assert!(is_stored(&pinned));
-        let pin = lease.finish(&reference, Digest::compute(b"index")).unwrap();
-        assert!(is_stored(&reference) && !is_stored(&pinned));
+        assert!(is_stored(&by_digest));
+        let gc_lock = lease.finish(&reference, Digest::compute(b"index")).unwrap();
+        assert!(is_stored(&reference) && !is_stored(&by_digest));
         assert_eq!(run_gc(&store, 0), 0, "the lock protects the image until it is synced");
-        drop(pin);
+        drop(gc_lock);
         assert_eq!(run_gc(&store, 0), 1);
         for subdirectory in ["layers", "blobs", "locks"] {
             assert_eq!(fs::read_dir(store.root().join(subdirectory)).unwrap().count(), 0, "{subdirectory}");

@@ -21,7 +21,7 @@ pub struct Faults {
     /// Syncs that succeeded.
     pub syncs: AtomicU64,
     /// A write lock on it blocks every sync.
-    pub sync_gate: RwLock<()>,
+    pub sync_pause_lock: RwLock<()>,
 }
 
 impl Default for Faults {
@@ -32,14 +32,14 @@ impl Default for Faults {
             fail_write: AtomicBool::new(false),
             free_bytes: AtomicU64::new(u64::MAX),
             syncs: AtomicU64::new(0),
-            sync_gate: RwLock::new(()),
+            sync_pause_lock: RwLock::new(()),
         }
     }
 }
 
 impl Faults {
     fn check_sync(&self) -> io::Result<()> {
-        let _guard = self.sync_gate.read();
+        let _guard = self.sync_pause_lock.read();
         if self.fail_sync.load(Ordering::SeqCst) {
             return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()));
         }

@@ -56,7 +56,7 @@ impl Raft {
         // A restore must not introduce a command set (a numbered group of Raft commands) that some server cannot apply.
         let (max, supported) = (self.0.limits.max_restore_bytes, self.state().command_set());
         let mut reader = TeeReader { inner: std::io::BufReader::new(reader), copy: Vec::new() };
-        let decoded = self.0.runtime.pool.run(move || {
+        let decoded = self.0.runtime.blocking_pool.run(move || {
             let (_, state) = archive::read(&mut reader, max, supported)?;
             match reader.read(&mut [0]) {
                 Ok(0) => Ok((reader.copy, state)),
@@ -98,7 +98,7 @@ impl Raft {
     /// Proposes the chunks of a restore.
     async fn propose_chunks(&self, snapshot_bytes: &[u8], state: State) -> Result<u64, SnapshotError> {
         let restore_id = self.0.runtime.random.next_u64();
-        self.0.shared.published.set_prepared_restore(Some((restore_id, state)));
+        self.0.shared.published_state.set_prepared_restore(Some((restore_id, state)));
         let write = async {
             // Keep few enough chunks in flight that other writes can interleave, but several so that they share a disk
             // sync.
@@ -106,7 +106,7 @@ impl Raft {
             let mut index = Err(SnapshotError::from(ProposeError::Uncertain));
             for chunk in restore::split_into_chunks(restore_id, snapshot_bytes) {
                 let now = self.0.runtime.clock.now();
-                self.0.space.require_space(WritePriority::Normal, now)?;
+                self.0.free_space_monitor.require_space(WritePriority::Normal, now)?;
                 let stored = chunk.encode(now);
                 let stored = stored.map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
                 in_flight.push_back(self.submit(Proposal::from_stored(stored.into())).await?);
@@ -122,13 +122,13 @@ impl Raft {
             index
         };
         let index = write.await;
-        self.0.shared.published.set_prepared_restore(None);
+        self.0.shared.published_state.set_prepared_restore(None);
         if index.is_err() {
             self.abort_restore(restore_id).await;
         }
         let index = index?;
         // A leader change aborted the restore.
-        if self.0.shared.published.last_restore_id.load(Ordering::SeqCst) != restore_id {
+        if self.0.shared.published_state.last_restore_id.load(Ordering::SeqCst) != restore_id {
             return Err(ProposeError::Uncertain.into());
         }
         // The restore is already durable in the log. This snapshot only compacts it.

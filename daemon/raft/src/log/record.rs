@@ -9,15 +9,15 @@ use crate::types::{Entry, LogId, Payload, Proposal, Vote, log_id};
 
 /// Record kinds.
 pub(crate) const ENTRY_RECORD: u8 = 1;
-pub(crate) const VOTE: u8 = 2;
-pub(crate) const COMMITTED: u8 = 3;
-pub(crate) const TRUNCATE: u8 = 4;
+pub(crate) const VOTE_RECORD: u8 = 2;
+pub(crate) const COMMITTED_RECORD: u8 = 3;
+pub(crate) const TRUNCATE_RECORD: u8 = 4;
 
 /// Bytes of an entry's body before its payload: index, term, payload kind.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 17;
-const BLANK: u8 = 0;
-const COMMAND: u8 = 1;
-pub(crate) const MEMBERSHIP: u8 = 2;
+const BLANK_PAYLOAD: u8 = 0;
+const COMMAND_PAYLOAD: u8 = 1;
+pub(crate) const MEMBERSHIP_PAYLOAD: u8 = 2;
 
 /// An entry in its on-disk encoding.
 #[derive(Debug)]
@@ -30,10 +30,10 @@ pub(crate) struct StoredEntry {
 /// Encodes an entry.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<StoredEntry, rmp_serde::encode::Error> {
     let (kind, payload) = match &entry.payload {
-        EntryPayload::Blank => (BLANK, bytes::Bytes::new()),
-        EntryPayload::Normal(proposal) => (COMMAND, proposal.stored.clone()),
+        EntryPayload::Blank => (BLANK_PAYLOAD, bytes::Bytes::new()),
+        EntryPayload::Normal(proposal) => (COMMAND_PAYLOAD, proposal.stored.clone()),
         EntryPayload::Membership(membership) => {
-            (MEMBERSHIP, rmp_serde::to_vec_named(&StoredServers::from(membership))?.into())
+            (MEMBERSHIP_PAYLOAD, rmp_serde::to_vec_named(&StoredServers::from(membership))?.into())
         }
     };
     let mut header = [0; ENTRY_HEADER_BYTES];
@@ -62,9 +62,9 @@ fn decode_entry_with(body: &[u8], to_bytes: impl FnOnce(&[u8]) -> bytes::Bytes) 
     let (index, term, kind) = decode_entry_header(body).ok_or("it is too short")?;
     let rest = body.get(ENTRY_HEADER_BYTES..).unwrap_or_default();
     let payload: Payload = match kind {
-        BLANK => EntryPayload::Blank,
-        COMMAND => EntryPayload::Normal(Proposal::from_stored(to_bytes(rest))),
-        MEMBERSHIP => {
+        BLANK_PAYLOAD => EntryPayload::Blank,
+        COMMAND_PAYLOAD => EntryPayload::Normal(Proposal::from_stored(to_bytes(rest))),
+        MEMBERSHIP_PAYLOAD => {
             let stored: StoredServers = rmp_serde::from_slice(rest).map_err(|error| error.to_string())?;
             EntryPayload::Membership(stored.into_membership()?)
         }

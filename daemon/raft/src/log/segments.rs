@@ -274,10 +274,10 @@ impl Segments {
         self.batch.clear();
         if self.end_offset == SEGMENT_HEADER_BYTES as u64 {
             if let Some(vote) = &self.vote {
-                self.batch.push(self.salt, record::VOTE, &[&record::encode_vote(vote)]);
+                self.batch.push(self.salt, record::VOTE_RECORD, &[&record::encode_vote(vote)]);
             }
             if let Some(committed) = self.committed {
-                self.batch.push(self.salt, record::COMMITTED, &[&record::encode_log_id(committed)]);
+                self.batch.push(self.salt, record::COMMITTED_RECORD, &[&record::encode_log_id(committed)]);
             }
         }
     }
@@ -312,15 +312,19 @@ impl Segments {
                     }
                 }
                 Change::Vote(vote) => {
-                    self.batch.push(self.salt, record::VOTE, &[&record::encode_vote(vote)]);
+                    self.batch.push(self.salt, record::VOTE_RECORD, &[&record::encode_vote(vote)]);
                     self.vote = Some(*vote);
                 }
                 Change::Committed(committed) => {
-                    self.batch.push(self.salt, record::COMMITTED, &[&record::encode_log_id(*committed)]);
+                    self.batch.push(self.salt, record::COMMITTED_RECORD, &[&record::encode_log_id(*committed)]);
                     self.committed = Some(*committed);
                 }
                 Change::Truncate { retained_count, last } => {
-                    self.batch.push(self.salt, record::TRUNCATE, &[&record::encode_truncate(*retained_count, *last)]);
+                    self.batch.push(
+                        self.salt,
+                        record::TRUNCATE_RECORD,
+                        &[&record::encode_truncate(*retained_count, *last)],
+                    );
                     self.last = *last;
                 }
             }
@@ -514,7 +518,7 @@ fn replay_record(
             if index != contents.next_index() {
                 return Err(format!("found entry {index} instead of entry {}", contents.next_index()));
             }
-            if payload_kind == record::MEMBERSHIP {
+            if payload_kind == record::MEMBERSHIP_PAYLOAD {
                 let entry = record::decode_entry(body)?;
                 if let openraft::EntryPayload::Membership(membership) = entry.payload {
                     contents.memberships.push(StoredMembership::new(Some(entry.log_id), membership));
@@ -525,11 +529,11 @@ fn replay_record(
             let (segment, offset) = location;
             contents.positions.push_back(EntryPosition { segment, term, offset: offset as u32, length: length as u32 });
         }
-        record::VOTE => contents.vote = Some(record::decode_vote(body).ok_or("a vote is too short")?),
-        record::COMMITTED => {
+        record::VOTE_RECORD => contents.vote = Some(record::decode_vote(body).ok_or("a vote is too short")?),
+        record::COMMITTED_RECORD => {
             contents.committed = Some(record::decode_log_id(body).ok_or("a commit mark is too short")?)
         }
-        record::TRUNCATE => {
+        record::TRUNCATE_RECORD => {
             let (retained_count, last) = record::decode_truncate(body).ok_or("a truncation is too short")?;
             match retained_count.checked_sub(contents.first_index()) {
                 Some(retained_len) => contents.positions.truncate(usize::try_from(retained_len).unwrap_or(usize::MAX)),

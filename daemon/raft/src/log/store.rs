@@ -96,7 +96,7 @@ impl RaftLogStorage<RaftTypes> for Log {
         let mut bytes = 0;
         {
             let mut view = lock(&self.0.view);
-            view.evict_cached(self.0.published.applied_count());
+            view.evict_cached(self.0.published_state.applied_count());
             for entry in entries {
                 let encoded = record::encode_entry(&entry).map_err(io::Error::other)?;
                 bytes += encoded.payload.len() as u64;
@@ -106,8 +106,8 @@ impl RaftLogStorage<RaftTypes> for Log {
             }
         }
         let before = self.0.appended_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let (growth_notify, step) = &self.0.growth_notify;
-        if before / step != (before + bytes) / step {
+        let (growth_notify, notify_interval_bytes) = &self.0.growth_notify;
+        if before / notify_interval_bytes != (before + bytes) / notify_interval_bytes {
             growth_notify.notify_one();
         }
         self.enqueue(WriteRequest::Append { entries: stored, done });

@@ -101,11 +101,12 @@ impl RaftStateMachine<RaftTypes> for SnapshotCopyingFsm {
     }
 }
 
-fn open(scratch: &TempDir) -> (WriterHandle, Log, Fsm) {
+fn open(temp_dir: &TempDir) -> (WriterHandle, Log, Fsm) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let published = Arc::new(PublishedState::new(AppliedState::default()));
-    let (snapshots, _) = Snapshots::open(Arc::clone(&disk), &scratch.0.join("snapshots"), CommandSet::CURRENT).unwrap();
-    let (directory, growth_notify) = (scratch.0.join("log"), (Arc::default(), u64::MAX));
+    let (snapshots, _) =
+        Snapshots::open(Arc::clone(&disk), &temp_dir.0.join("snapshots"), CommandSet::CURRENT).unwrap();
+    let (directory, growth_notify) = (temp_dir.0.join("log"), (Arc::default(), u64::MAX));
     let opened =
         Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), growth_notify, false, LastSynced::default());
     let (log, writer, _) = opened.unwrap();
@@ -118,9 +119,9 @@ impl StoreBuilder<RaftTypes, AnyStartIndexLog, SnapshotCopyingFsm, (WriterHandle
     async fn build(
         &self,
     ) -> Result<((WriterHandle, TempDir), AnyStartIndexLog, SnapshotCopyingFsm), StorageError<RaftTypes>> {
-        let scratch = TempDir::new("suite");
-        let (writer, log, fsm) = open(&scratch);
-        Ok(((writer, scratch), AnyStartIndexLog(log), SnapshotCopyingFsm(fsm)))
+        let temp_dir = TempDir::new("suite");
+        let (writer, log, fsm) = open(&temp_dir);
+        Ok(((writer, temp_dir), AnyStartIndexLog(log), SnapshotCopyingFsm(fsm)))
     }
 }
 
@@ -131,15 +132,15 @@ async fn the_log_and_the_state_machine_pass_openrafts_storage_suite() {
 
 #[tokio::test]
 async fn a_snapshot_beyond_a_stale_entry_of_a_higher_term_leaves_no_gap() {
-    let scratch = TempDir::new("gap");
+    let temp_dir = TempDir::new("gap");
     let blank = |term, index| Entry { log_id: log_id(term, index), payload: openraft::EntryPayload::Blank };
-    let (writer, mut log, _) = open(&scratch);
+    let (writer, mut log, _) = open(&temp_dir);
     log.append([blank(0, 0), blank(5, 1)], IOFlushed::noop()).await.unwrap();
     log.purge(log_id(3, 7)).await.unwrap();
     log.append([blank(6, 8)], IOFlushed::noop()).await.unwrap();
     drop(writer);
 
-    let (_writer, mut log, _) = open(&scratch);
+    let (_writer, mut log, _) = open(&temp_dir);
     let expected = LogState { last_purged_log_id: Some(log_id(3, 7)), last_log_id: Some(log_id(6, 8)) };
     assert_eq!(log.get_log_state().await.unwrap(), expected);
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 1);

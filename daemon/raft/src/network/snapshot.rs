@@ -39,17 +39,17 @@ pub(super) async fn send(
     // The open file stays readable even if a newer snapshot replaces it.
     let opened =
         peer.shared.run_blocking(move || open_snapshot(&*disk, &path)).await.map_err(|error| disk_error(&error))?;
-    let (file, size, checksum) = opened.map_err(|error| disk_error(&error))?;
+    let (file, size, file_checksum) = opened.map_err(|error| disk_error(&error))?;
     let name = peer.server().name;
     tracing::info!(server = %name, index = snapshot.index(), bytes = size, "sending a snapshot");
     let build_chunk = |offset, data: Vec<u8>| SnapshotChunk {
         header: peer.shared.request_header(peer.id),
         vote: (&vote).into(),
-        last: wire::wire_id(snapshot.meta.last_log_id),
+        last_log_id: wire::wire_id(snapshot.meta.last_log_id),
         size,
-        checksum,
+        file_checksum,
         offset,
-        crc: crc32c::crc32c(&data),
+        data_crc: crc32c::crc32c(&data),
         data: nomadd_model::Bytes(data),
     };
     let mut offset = 0;

@@ -18,37 +18,37 @@ use crate::types::log_id;
 impl RaftNode {
     /// Writes a snapshot in the background, then lets openraft purge the entries that it covers.
     pub(super) fn compact(&mut self, core: &Arc<Core>) {
-        let appended = core.log.appended_bytes();
-        let applied = self.shared.published.applied.load_full();
+        let appended_bytes = core.log.appended_bytes();
+        let applied = self.shared.published_state.applied.load_full();
         // A snapshot cannot hold a half-replicated `operator snapshot restore`, so none is taken until the restore
         // ends.
-        if applied.restoring || self.compacting.swap(true, Ordering::SeqCst) {
+        if applied.restoring || self.is_writing_snapshot.swap(true, Ordering::SeqCst) {
             return;
         }
-        self.appended_at_snapshot = appended;
+        self.appended_at_snapshot = appended_bytes;
         // A snapshot that fills the disk would stop the log too, so prefer a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
         if self.config.disk.free_bytes(&self.data_dir.snapshots).is_ok_and(|free| free < needed) {
             tracing::warn!(needed, "skipping a snapshot for lack of disk space; the log is not compacted");
-            self.compacting.store(false, Ordering::SeqCst);
+            self.is_writing_snapshot.store(false, Ordering::SeqCst);
             return;
         }
-        let (core, compacting) = (Arc::clone(core), Arc::clone(&self.compacting));
+        let (core, is_writing_snapshot) = (Arc::clone(core), Arc::clone(&self.is_writing_snapshot));
         let snapshots = Arc::clone(&self.shared.snapshots);
         let now = self.config.runtime.clock.now();
-        let inline = self.config.runtime.pool.is_inline();
+        let runs_on_this_thread = self.config.runtime.blocking_pool.is_inline();
         self.config.runtime.tasks.spawn(TaskKind::Background, async move {
-            let store = Arc::clone(&snapshots);
-            match run_blocking(inline, move || snapshots.write(&applied, now)).await {
+            let snapshots_for_notify = Arc::clone(&snapshots);
+            match run_blocking(runs_on_this_thread, move || snapshots.write(&applied, now)).await {
                 Ok(Ok(file)) => {
                     tracing::debug!(index = file.index(), bytes = file.size, "snapshot written");
-                    notify_snapshot(&core, &store).await;
+                    notify_snapshot(&core, &snapshots_for_notify).await;
                 }
                 // The log is not compacted. The next check retries.
                 Ok(Err(error)) => tracing::warn!(error = &error as &dyn std::error::Error, "cannot write a snapshot"),
                 Err(error) => tracing::error!(%error, "writing a snapshot failed"),
             }
-            compacting.store(false, Ordering::SeqCst);
+            is_writing_snapshot.store(false, Ordering::SeqCst);
         });
     }
 
@@ -58,7 +58,8 @@ impl RaftNode {
 
     /// Writes a snapshot of what is applied now.
     pub(super) async fn write_snapshot(&self) -> Result<u64, SnapshotError> {
-        let (snapshots, applied) = (Arc::clone(&self.shared.snapshots), self.shared.published.applied.load_full());
+        let (snapshots, applied) =
+            (Arc::clone(&self.shared.snapshots), self.shared.published_state.applied.load_full());
         let now = self.config.runtime.clock.now();
         let written = self.shared.run_blocking(move || snapshots.write(&applied, now)).await;
         written.map_err(|error| SnapshotError::Start(error.to_string()))?.map(|file| file.index())
@@ -74,7 +75,7 @@ impl RaftNode {
         self.mark_unavailable("a snapshot is being restored".into());
         let log = running.core.log.clone();
         self.shut_down_consensus(running).await;
-        let before = self.shared.published.applied.load_full();
+        let before = self.shared.published_state.applied.load_full();
         let last_index = log.last().max(before.last_log_id).map_or(0, |id| id.index);
         let result = self.replace_state(&before, last_index + 1, state).await;
         match self.start(false).await {

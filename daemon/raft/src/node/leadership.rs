@@ -37,7 +37,8 @@ impl RaftNode {
         let metrics = core.raft.metrics().borrow_watched().clone();
         let is_leader = metrics.state == ServerState::Leader;
         let term = metrics.vote.leader_id.term;
-        let is_caught_up = self.shared.published.applied.load().last_log_id.is_some_and(|id| id.leader_id.term == term);
+        let is_caught_up =
+            self.shared.published_state.applied.load().last_log_id.is_some_and(|id| id.leader_id.term == term);
         self.record_role_change(metrics.state, term);
         self.publish_membership(core, &metrics, is_leader);
         if is_leader && is_caught_up && self.peers_file_applied {

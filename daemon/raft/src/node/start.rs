@@ -55,31 +55,31 @@ impl RaftNode {
     /// Opens the log and starts openraft. On return a single voter is the leader. `is_first_start` is false for a
     /// restart within the process. A server whose log was lost starts excluded: it takes no part in Raft.
     pub(super) async fn start(&mut self, is_first_start: bool) -> Result<(RunningNode, RecoveryInfo), OpenError> {
-        let published = Arc::clone(&self.shared.published);
-        let salt = self.config.runtime.random.next_u64() as u32;
-        let applied_before = published.applied_count();
+        let published_state = Arc::clone(&self.shared.published_state);
+        let checksum_salt = self.config.runtime.random.next_u64() as u32;
+        let applied_before = published_state.applied_count();
         let growth_notify = (Arc::clone(&self.shared.growth_notify), self.config.limits.snapshot_bytes.max(1));
         let disk = Arc::clone(&self.config.disk);
         let (log, writer, mut log_summary) = Log::open(
             disk,
             &self.data_dir.log,
-            (salt, self.config.limits.segment_bytes),
-            Arc::clone(&published),
+            (checksum_salt, self.config.limits.segment_bytes),
+            Arc::clone(&published_state),
             growth_notify,
-            self.config.runtime.pool.is_inline(),
-            self.synced.clone(),
+            self.config.runtime.blocking_pool.is_inline(),
+            self.last_synced.clone(),
         )?;
         self.check_log(&log_summary)?;
         if !is_first_start {
             self.snapshot_missing_entries(&log_summary).await?;
         }
-        self.synced.set(log_summary.last);
+        self.last_synced.set(log_summary.last_log_id);
         log.retain_after(self.shared.snapshots.oldest_index());
         log.count_appended_from(self.shared.snapshots.newest().map_or(0, |file| file.index() + 1));
-        let last = log_summary.last.max(published.applied.load().last_log_id);
+        let last_log_id = log_summary.last_log_id.max(published_state.applied.load().last_log_id);
         let known_membership = self.latest_membership(&log_summary);
         if let Some((membership_override, origin)) =
-            recovery::load_override(&*self.config.disk, &self.data_dir, last, &known_membership)?
+            recovery::load_override(&*self.config.disk, &self.data_dir, last_log_id, &known_membership)?
         {
             log_summary.memberships =
                 log_summary.memberships.into_iter().map(|stored| membership_override.apply_to_stored(stored)).collect();
@@ -106,7 +106,7 @@ impl RaftNode {
             self.shared.exclude(RejectReason::LostLog, &message);
         }
         let is_only_voter = bootstraps_alone || is_sole_voter(&membership, self.shared.id);
-        let to_open_error = |error: String| match published.halt_reason.get() {
+        let to_open_error = |error: String| match published_state.halt_reason.get() {
             Some(reason) => OpenError::Halted(Arc::clone(reason)),
             None => OpenError::Start(error),
         };
@@ -117,8 +117,8 @@ impl RaftNode {
         // Replay here, because openraft would use small batches.
         let committed_end = log.committed_count();
         let subscribers = if is_first_start { Subscribers::Absent } else { Subscribers::Present };
-        while published.applied_count() < committed_end {
-            let start = published.applied_count();
+        while published_state.applied_count() < committed_end {
+            let start = published_state.applied_count();
             let entries = log
                 .entries(start..committed_end.min(start + REPLAY_BATCH))
                 .map_err(|error| to_open_error(error.to_string()))?;
@@ -129,7 +129,7 @@ impl RaftNode {
         }
         let config = Arc::new(self.consensus_config(is_only_voter)?);
         let network = Network(Arc::clone(&self.shared));
-        let is_applied_past_log = log_summary.last < published.applied.load().last_log_id;
+        let is_applied_past_log = log_summary.last_log_id < published_state.applied.load().last_log_id;
         let (drop_guard, fsm_dropped) = mpsc::channel(1);
         let build_result =
             Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.with_drop_guard(drop_guard)).await;
@@ -163,9 +163,9 @@ impl RaftNode {
         let core = Arc::new(Core { raft, log });
         self.appended_at_snapshot = 0;
         let recovery = RecoveryInfo {
-            index: *published.index.borrow(),
+            index: *published_state.index.borrow(),
             snapshot_index: self.shared.snapshots.newest().map(|file| file.index()),
-            replayed: published.applied_count() - applied_before,
+            replayed: published_state.applied_count() - applied_before,
             torn_bytes: log_summary.torn_bytes,
         };
         self.shared.core.store(Some(Arc::clone(&core)));
@@ -177,7 +177,7 @@ impl RaftNode {
     /// Applies a new `peers.json`, the operator's recovery from quorum loss: rewrites the snapshot with its membership,
     /// then renames the file.
     async fn recover(&mut self, membership_override: &MembershipOverride) -> Result<(), OpenError> {
-        let previous = self.shared.published.applied.load_full();
+        let previous = self.shared.published_state.applied.load_full();
         if previous.last_log_id.is_some() {
             let applied = AppliedState {
                 membership: membership_override.apply_to_stored(previous.membership.clone()),
@@ -200,23 +200,27 @@ impl RaftNode {
 
     /// The latest membership, from the log or the applied state.
     fn latest_membership(&self, log_summary: &LogSummary) -> Membership {
-        let applied = self.shared.published.applied.load();
+        let applied = self.shared.published_state.applied.load();
         let newest = log_summary.memberships.last().filter(|stored| stored.log_id() >= applied.membership.log_id());
         newest.unwrap_or(&applied.membership).membership().clone()
     }
 
     /// Verifies that the log on disk connects to the applied state and contains everything acknowledged.
     fn check_log(&self, log_summary: &LogSummary) -> Result<(), OpenError> {
-        let applied = self.shared.published.applied.load();
-        if log_summary.previous.is_some_and(|previous| Some(previous) > applied.last_log_id) {
+        let applied = self.shared.published_state.applied.load();
+        if log_summary.log_id_before_first.is_some_and(|previous| Some(previous) > applied.last_log_id) {
             return Err(OpenError::LogGap {
                 path: self.data_dir.snapshots.clone(),
-                first_log_index: log_summary.previous.map_or(0, |id| id.index + 1),
+                first_log_index: log_summary.log_id_before_first.map_or(0, |id| id.index + 1),
                 snapshot_index: applied.last_log_id.map_or(0, |id| id.index),
             });
         }
-        let synced = self.synced.get();
-        if log_summary.last < synced { Err(self.lost_entries_error(log_summary.last, synced)) } else { Ok(()) }
+        let synced = self.last_synced.get();
+        if log_summary.last_log_id < synced {
+            Err(self.lost_entries_error(log_summary.last_log_id, synced))
+        } else {
+            Ok(())
+        }
     }
 
     fn lost_entries_error(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
@@ -230,16 +234,16 @@ impl RaftNode {
     /// needed. Votes need no repair, because a vote is granted only once it is durable, and a term's entries are
     /// accepted only after its vote is.
     async fn snapshot_missing_entries(&self, log_summary: &LogSummary) -> Result<(), OpenError> {
-        let applied = self.shared.published.applied.load_full();
+        let applied = self.shared.published_state.applied.load_full();
         let newest = self.shared.snapshots.newest().and_then(|file| file.meta.last_log_id);
-        if log_summary.last >= applied.last_log_id || newest >= applied.last_log_id {
+        if log_summary.last_log_id >= applied.last_log_id || newest >= applied.last_log_id {
             return Ok(());
         }
         let is_applied_past_log =
-            log_summary.last.map_or(0, |id| id.index) < applied.last_log_id.map_or(0, |id| id.index);
+            log_summary.last_log_id.map_or(0, |id| id.index) < applied.last_log_id.map_or(0, |id| id.index);
         // A single voter applies only what its own disk has synced, so these entries were lost.
         if !is_applied_past_log || is_sole_voter(&self.latest_membership(log_summary), self.shared.id) {
-            return Err(self.lost_entries_error(log_summary.last, applied.last_log_id));
+            return Err(self.lost_entries_error(log_summary.last_log_id, applied.last_log_id));
         }
         if applied.restoring {
             // The missing restore chunks cannot be requested again without rolling back to the state before them.

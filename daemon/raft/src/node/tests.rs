@@ -22,22 +22,22 @@ use crate::types::{Entry, Proposal, log_id};
 
 #[tokio::test]
 async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
-    let scratch = TempDir::new("unknown");
-    let config = || Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, Runtime::real(1));
+    let temp_dir = TempDir::new("unknown");
+    let config = || Config::new(temp_dir.0.clone(), Server::default(), Durability::NoSync, Runtime::real(1));
     let (raft, _) = Raft::open(config()).await.unwrap();
-    let last = raft.propose(Command::Noop).await.unwrap().index;
+    let last_index = raft.propose(Command::Noop).await.unwrap().index;
     let term = raft.leadership().borrow().term;
     raft.shutdown().await;
-    let (mut log, _) = Segments::open(Arc::new(RealDisk::default()), &scratch.0.join("log"), 1, 1 << 20).unwrap();
-    let mut stored = 7_i64.to_le_bytes().to_vec();
-    rmp_serde::encode::write_named(&mut stored, "Teleport").unwrap();
-    let payload = openraft::EntryPayload::Normal(Proposal::from_stored(stored.into()));
-    let entry = Entry { log_id: log_id(term, last + 1), payload };
+    let (mut log, _) = Segments::open(Arc::new(RealDisk::default()), &temp_dir.0.join("log"), 1, 1 << 20).unwrap();
+    let mut encoded_unknown_command = 7_i64.to_le_bytes().to_vec();
+    rmp_serde::encode::write_named(&mut encoded_unknown_command, "Teleport").unwrap();
+    let payload = openraft::EntryPayload::Normal(Proposal::from_stored(encoded_unknown_command.into()));
+    let entry = Entry { log_id: log_id(term, last_index + 1), payload };
     log.write(&[Change::Entry(record::encode_entry(&entry).unwrap())]).unwrap();
     drop(log);
     for _ in 0..2 {
         let text = Raft::open(config()).await.unwrap_err().to_string();
-        assert!(text.contains(&format!("log entry {} cannot be applied", last + 1)), "{text}");
+        assert!(text.contains(&format!("log entry {} cannot be applied", last_index + 1)), "{text}");
         assert!(text.contains("\"Teleport\"") && text.contains("run the release that wrote it"), "{text}");
     }
 }
@@ -92,10 +92,10 @@ impl Recorder for MetricNames {
 async fn writes_and_elections_use_nomads_metric_names() {
     let names = MetricNames::default();
     let _recorder = metrics::set_default_local_recorder(&names);
-    let scratch = TempDir::new("metrics");
+    let temp_dir = TempDir::new("metrics");
     // A simulated runtime does all work on this thread, the only one that the recorder sees.
     let runtime = Runtime::simulated(1);
-    let config = Config::new(scratch.0.clone(), Server::default(), Durability::NoSync, runtime);
+    let config = Config::new(temp_dir.0.clone(), Server::default(), Durability::NoSync, runtime);
     let (raft, _) = Raft::open(config).await.unwrap();
     let has = |name: &str| names.0.lock().unwrap().contains(name);
     assert!(has("nomad.raft.state.leader") && !has("nomad.raft.apply") && !has("nomad.raft.commitTime"));

@@ -25,7 +25,7 @@ pub(crate) struct IncomingSnapshot(Mutex<Option<Transfer>>);
 
 #[derive(Debug)]
 struct Transfer {
-    key: (Option<WireLogId>, u64, u32),
+    snapshot_identity: (Option<WireLogId>, u64, u32),
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     received_bytes: u64,
@@ -64,7 +64,7 @@ pub(super) async fn receive_chunk(
         next_offset,
         ..SnapshotChunkResponse::default()
     };
-    if crc32c::crc32c(&chunk.data.0) != chunk.crc {
+    if crc32c::crc32c(&chunk.data.0) != chunk.data_crc {
         return failure_reply("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
     if chunk.size > shared.limits.max_restore_bytes {
@@ -72,8 +72,8 @@ pub(super) async fn receive_chunk(
         return failure_reply(format!("the snapshot is {size}, but this server accepts at most {max}"));
     }
     let mut incoming = shared.incoming_snapshot.0.lock().await;
-    let key = (chunk.last, chunk.size, chunk.checksum);
-    let is_same_transfer = match incoming.as_ref().filter(|transfer| transfer.key == key) {
+    let snapshot_identity = (chunk.last_log_id, chunk.size, chunk.file_checksum);
+    let is_same_transfer = match incoming.as_ref().filter(|transfer| transfer.snapshot_identity == snapshot_identity) {
         None => false,
         // A failed transfer restarts when the leader restarts it.
         Some(transfer) => {
@@ -103,7 +103,9 @@ pub(super) async fn receive_chunk(
         let path = shared.snapshots.directory().join("incoming.tmp");
         let (disk, file_path) = (Arc::clone(&shared.disk), path.clone());
         match shared.run_blocking(move || disk.open(&file_path, OpenMode::Create)).await.and_then(|opened| opened) {
-            Ok(file) => *incoming = Some(Transfer { key, path, file, received_bytes: 0, state: Arc::default() }),
+            Ok(file) => {
+                *incoming = Some(Transfer { snapshot_identity, path, file, received_bytes: 0, state: Arc::default() })
+            }
             Err(error) => {
                 return failure_reply(format!("the snapshot cannot be written to {}: {error}", path.display()));
             }
@@ -166,6 +168,6 @@ async fn install(
     core.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
     // openraft ignores a snapshot that is older than its state, which leaves the file behind.
     let disk = Arc::clone(&shared.disk);
-    let _adopted_or_removed = shared.run_blocking(move || disk.remove(&path)).await;
+    let _best_effort = shared.run_blocking(move || disk.remove(&path)).await;
     Ok(())
 }

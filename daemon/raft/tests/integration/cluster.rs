@@ -18,8 +18,8 @@ use crate::support::{DEADLINE, TempDirectory, has_namespace, open, upsert, wait_
 pub struct Links {
     listeners: Mutex<BTreeMap<String, Raft>>,
     cut: Mutex<BTreeSet<(String, String)>>,
-    handle: tokio::runtime::Handle,
-    pub bulk_bytes: AtomicU64,
+    runtime_handle: tokio::runtime::Handle,
+    pub snapshot_bytes: AtomicU64,
     pub consensus_bytes: AtomicU64,
     /// The bandwidth in bytes per second; 0 for unlimited.
     pub bandwidth: AtomicU64,
@@ -72,7 +72,7 @@ impl Link {
 impl Connection for Link {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
         assert_eq!(self.bulk, method == Method::RaftSnapshot, "only snapshots use the separate bulk connection");
-        let counter = if self.bulk { &self.links.bulk_bytes } else { &self.links.consensus_bytes };
+        let counter = if self.bulk { &self.links.snapshot_bytes } else { &self.links.consensus_bytes };
         counter.fetch_add(request.len() as u64, Ordering::Relaxed);
         if let Some(millis) = (request.len() as u64 * 1000).checked_div(self.links.bandwidth.load(Ordering::Relaxed)) {
             tokio::time::sleep(Duration::from_millis(millis)).await;
@@ -82,7 +82,7 @@ impl Connection for Link {
         }
         let raft = self.links.listeners.lock().unwrap().get(&self.to).cloned();
         let raft = raft.ok_or(RpcError::ConnectionRefused { address: self.to.clone() })?;
-        let response = self.links.handle.spawn(async move { raft.handle_rpc(method, &request).await }).await;
+        let response = self.links.runtime_handle.spawn(async move { raft.handle_rpc(method, &request).await }).await;
         if self.links.is_cut(&self.to, &self.from) {
             return Err(self.time_out().await);
         }
@@ -126,13 +126,13 @@ pub struct Cluster {
 impl Cluster {
     /// Starts servers that have not bootstrapped yet.
     pub async fn without_bootstrap(count: usize, configure: fn(&mut Config)) -> Self {
-        let handle = tokio::runtime::Handle::current();
-        let simulation_seed = (handle.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(0);
+        let runtime_handle = tokio::runtime::Handle::current();
+        let simulation_seed = (runtime_handle.runtime_flavor() == RuntimeFlavor::CurrentThread).then_some(0);
         let links = Links {
             listeners: Mutex::default(),
             cut: Mutex::default(),
-            handle,
-            bulk_bytes: AtomicU64::new(0),
+            runtime_handle,
+            snapshot_bytes: AtomicU64::new(0),
             consensus_bytes: AtomicU64::new(0),
             bandwidth: AtomicU64::new(0),
         };

@@ -82,11 +82,11 @@ fn spawn(directory: &Path, durability: Durability) -> Child {
 async fn everything_acknowledged_survives_kill_9_at_any_instant() {
     let directory = TempDirectory::new();
     let mut acknowledged: BTreeMap<String, u64> = BTreeMap::new();
-    let (mut last_index, mut total, mut torn, mut from_snapshot) = (0, 0_u64, 0, 0);
+    let (mut last_index, mut total_acknowledged, mut torn_write_count, mut from_snapshot) = (0, 0_u64, 0, 0);
     // The delays are a fixed sequence, but what they interrupt differs between runs.
     let mut random: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut round = 0;
-    while round < ROUNDS || total <= u64::from(ROUNDS) || from_snapshot == 0 {
+    while round < ROUNDS || total_acknowledged <= u64::from(ROUNDS) || from_snapshot == 0 {
         assert!(round < 10 * ROUNDS, "the child writes too little to prove anything");
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let delay = Duration::from_micros((random >> 33) % 12_000);
@@ -120,7 +120,7 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
             {
                 acknowledged.insert(key.to_owned(), number);
                 last_index = last_index.max(index);
-                total += 1;
+                total_acknowledged += 1;
             }
         }
         let (raft, recovered) =
@@ -130,12 +130,12 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
             assert!(found >= Some(*number), "round {round}: {key} is {found:?}, {number} was acknowledged");
         }
         assert!(recovered.index > last_index, "round {round}: {recovered:?} after index {last_index}");
-        torn += u32::from(recovered.torn_bytes > 0);
+        torn_write_count += u32::from(recovered.torn_bytes > 0);
         from_snapshot += u32::from(recovered.snapshot_index.is_some());
         raft.shutdown().await;
         round += 1;
     }
     eprintln!(
-        "{round} kills: {total} writes acknowledged, none lost; {torn} torn writes cut, {from_snapshot} starts from a snapshot"
+        "{round} kills: {total_acknowledged} writes acknowledged, none lost; {torn_write_count} torn writes cut, {from_snapshot} starts from a snapshot"
     );
 }

@@ -119,7 +119,7 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
         |faults: std::sync::Arc<Faults>,
          (blocked_tx, release): (tokio::sync::oneshot::Sender<()>, std::sync::mpsc::Receiver<()>)| {
             std::thread::spawn(move || {
-                let _gate = faults.sync_gate.write();
+                let _syncs_paused = faults.sync_pause_lock.write();
                 blocked_tx.send(()).unwrap();
                 let _released = release.recv();
             })
@@ -143,7 +143,7 @@ async fn writes_beyond_the_queue_limit_fail_as_busy() {
 }
 
 #[tokio::test]
-async fn newer_command_set_is_gated_and_halts_an_older_release() {
+async fn newer_command_set_must_be_enabled_and_halts_an_older_release() {
     let directory = TempDirectory::new();
     let next_release_config = || nomadd_raft::Config { command_set: CommandSet::NEXT, ..config(&directory) };
     let rehearsal = || Command::Rehearsal(Rehearsal { note: "n".into() });

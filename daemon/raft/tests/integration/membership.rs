@@ -151,7 +151,8 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
     let old_id = cluster.nodes[lost].raft().id();
-    wait_until("the file that marks it as a member exists", || cluster.nodes[lost].directory.0.join("member").exists()).await;
+    wait_until("the file that marks it as a member exists", || cluster.nodes[lost].directory.0.join("member").exists())
+        .await;
 
     // Only the log is lost, which leaves the same id with an empty log.
     cluster.stop(lost).await;

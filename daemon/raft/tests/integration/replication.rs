@@ -184,7 +184,7 @@ async fn five_servers_tolerate_two_failures_but_not_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lagging_server_receives_a_snapshot_over_the_bulk_connection() {
+async fn lagging_server_receives_a_snapshot_over_a_separate_connection() {
     let mut cluster = Cluster::bootstrap(3, |config| {
         config.limits.trailing_logs = 5;
         config.limits.segment_bytes = 8 << 10;
@@ -211,7 +211,7 @@ async fn lagging_server_receives_a_snapshot_over_the_bulk_connection() {
     cluster.write("last").await;
     cluster.restart(offline).await;
     cluster.wait_applied_everywhere("last").await;
-    assert!(cluster.links.bulk_bytes.load(Ordering::Relaxed) > 0);
+    assert!(cluster.links.snapshot_bytes.load(Ordering::Relaxed) > 0);
     let raft = cluster.nodes[offline].raft().clone();
     assert!(raft.stats().last_snapshot_index > 100, "{:?}", raft.stats());
     drop(raft);

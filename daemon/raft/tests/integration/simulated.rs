@@ -145,7 +145,7 @@ fn reported_leader_has_applied_an_entry_of_its_term() {
 }
 
 #[test]
-fn single_server_runs_inline_and_persists_all_writes() {
+fn single_server_runs_on_one_thread_and_persists_all_writes() {
     let directory = crate::support::TempDirectory::new();
     virtual_time_runtime().block_on(async {
         let config = || {

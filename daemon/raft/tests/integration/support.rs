@@ -11,14 +11,15 @@ use nomadd_raft::{Config, Durability, OpenError, Raft, RecoveryInfo, Server};
 use nomadd_runtime::Runtime;
 use nomadd_state::{Command, NamespaceUpsert};
 
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_DIRECTORY_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A temporary directory that is removed on drop.
 pub struct TempDirectory(pub PathBuf);
 
 impl TempDirectory {
     pub fn new() -> Self {
-        let unique = format!("nomadd-raft-it-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let unique =
+            format!("nomadd-raft-it-{}-{}", std::process::id(), NEXT_DIRECTORY_ID.fetch_add(1, Ordering::Relaxed));
         Self(std::env::temp_dir().join(unique))
     }
     /// The newest file in a subdirectory.

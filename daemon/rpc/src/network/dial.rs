@@ -23,7 +23,7 @@ use tonic::body::Body;
 use super::monitored::{CloseReason, ConnectionStats, MonitoredStream, ReadTimeout};
 use super::multiplex;
 use super::rejection::{self, RejectionKind};
-use super::{CONNECTION_WINDOW, Limits, NetworkShared, TaskExecutor, UpgradeMode};
+use super::{CONNECTION_WINDOW, Http2Executor, Limits, NetworkShared, UpgradeMode};
 use crate::error::{Reachability, RpcError};
 use crate::tls::{explain_dialer_error, not_tls_message};
 use crate::tunnel::Tunnel;
@@ -273,14 +273,14 @@ async fn dial(shared: &Arc<NetworkShared>, slot: &PoolSlot) -> Result<OpenConnec
     }
     let limits = shared.config.limits;
     let connect = || connect(shared, &slot.address, &slot.lookup);
-    let trust = shared.tls.trust();
+    let ca_removal = shared.tls.ca_removal_signal();
     let stream = match tls_handshake(shared, connect().await?, &slot.region).await {
         // The cluster is migrating to TLS and this peer has not switched yet.
         Err(ConnectionFailure::NotTls) if shared.config.upgrade_mode == UpgradeMode::Mixed => connect().await?,
         stream => stream?,
     };
-    let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), trust);
-    let mut builder = Builder::new(TaskExecutor(shared.runtime.clone()));
+    let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), ca_removal);
+    let mut builder = Builder::new(Http2Executor(shared.runtime.clone()));
     builder
         .timer(TokioTimer::new())
         .initial_stream_window_size(1 << 20)

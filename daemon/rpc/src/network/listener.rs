@@ -19,10 +19,10 @@ use super::monitored::{CloseReason, MonitoredStream, PrefixedStream, ReadTimeout
 use super::rejection::{self, RejectionKind};
 use super::serve::Dispatcher;
 use super::sockets::{Accept, TcpAcceptor};
-use super::{CONNECTION_WINDOW, Network, NetworkShared, TaskExecutor, UpgradeMode};
+use super::{CONNECTION_WINDOW, Http2Executor, Network, NetworkShared, UpgradeMode};
 use crate::connection::Service;
-use crate::peer::{Identity, Link, LinkEnd, Peer, Role};
-use crate::tls::{CertificateRole, TrustStore, certificate_role, dns_names, explain_listener_error};
+use crate::peer::{Identity, Link, LinkCloseReason, Peer, Role};
+use crate::tls::{CaRemovalSignal, CertificateRole, certificate_role, dns_names, explain_listener_error};
 use crate::tunnel::Tunnel;
 
 /// The RPC port cannot be bound.
@@ -167,9 +167,9 @@ impl Acceptor {
             self.log_rejection(from, "too many connections of one address", explanation);
             return reject(stream, RejectionKind::Busy, explanation).await;
         };
-        let trust = self.shared.tls.trust();
+        let ca_removal = self.shared.tls.ca_removal_signal();
         if let Some((stream, identity)) = self.admit(stream, from).await {
-            self.serve(stream, from, identity, trust).await;
+            self.serve(stream, from, identity, ca_removal).await;
         }
     }
 
@@ -276,9 +276,15 @@ impl Acceptor {
         }
     }
 
-    async fn serve(&self, stream: Tunnel, from: SocketAddr, identity: Option<Identity>, trust: Arc<TrustStore>) {
+    async fn serve(
+        &self,
+        stream: Tunnel,
+        from: SocketAddr,
+        identity: Option<Identity>,
+        ca_removal: Arc<CaRemovalSignal>,
+    ) {
         let limits = self.shared.config.limits;
-        let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), trust);
+        let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), ca_removal);
         let (closer, link) = Link::for_connection(Arc::clone(&stats));
         let peer = Arc::new(Peer { address: from, identity, link });
         let dispatcher = Arc::clone(&self.dispatcher);
@@ -286,7 +292,7 @@ impl Acceptor {
             let (dispatcher, peer) = (Arc::clone(&dispatcher), Arc::clone(&peer));
             async move { Ok::<_, std::convert::Infallible>(dispatcher.handle_request(peer, request).await) }
         });
-        let mut builder = Builder::new(TaskExecutor(self.runtime.clone()));
+        let mut builder = Builder::new(Http2Executor(self.runtime.clone()));
         builder
             .timer(TokioTimer::new())
             .initial_stream_window_size(1 << 20)
@@ -302,6 +308,6 @@ impl Acceptor {
             tracing::debug!(%error, peer = %from, "a connection from another agent closed");
         }
         let is_unresponsive = matches!(stats.close_reason(), Some(CloseReason::Unresponsive));
-        closer.close(if is_unresponsive { LinkEnd::Unresponsive } else { LinkEnd::Closed });
+        closer.close(if is_unresponsive { LinkCloseReason::Unresponsive } else { LinkCloseReason::Closed });
     }
 }

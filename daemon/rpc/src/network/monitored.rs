@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use super::rejection::MAX_REJECTION_SIZE;
-use crate::tls::TrustStore;
+use crate::tls::CaRemovalSignal;
 use crate::tunnel::Tunnel;
 
 /// Why a connection closed.
@@ -89,14 +89,14 @@ pub(crate) struct MonitoredStream {
     /// How many more of the first bytes to record.
     prefix_remaining: usize,
     /// Set when a CA is removed from `tls.ca_file`, which closes the connection.
-    trust: Arc<TrustStore>,
+    ca_removal: Arc<CaRemovalSignal>,
 }
 
 impl MonitoredStream {
     pub(crate) fn new(
         inner: Tunnel,
         read_timeout: ReadTimeout,
-        trust: Arc<TrustStore>,
+        ca_removal: Arc<CaRemovalSignal>,
     ) -> (Self, Arc<ConnectionStats>) {
         let stats = Arc::<ConnectionStats>::default();
         let last_received = Instant::now();
@@ -108,7 +108,7 @@ impl MonitoredStream {
             last_received,
             timer,
             prefix_remaining: MAX_REJECTION_SIZE,
-            trust,
+            ca_removal,
         };
         (stream, stats)
     }
@@ -140,7 +140,7 @@ impl AsyncRead for MonitoredStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // Checked at least once a second, when a ping arrives.
-        if this.trust.is_ca_removed() {
+        if this.ca_removal.is_ca_removed() {
             let reason = "a CA was removed from tls.ca_file after the connection was opened";
             return Poll::Ready(Err(this.record_failure(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
         }

@@ -58,7 +58,7 @@ impl Decoder for RawCodec {
 
 /// Encodes an error as a machine-readable code and a message.
 pub(crate) fn encode_error(error: &RpcError) -> (&'static str, String) {
-    let tag = match error {
+    let error_code = match error {
         RpcError::NoLeader => "no-leader",
         RpcError::Busy => "busy",
         RpcError::Refused(_) => "refused",
@@ -80,12 +80,12 @@ pub(crate) fn encode_error(error: &RpcError) -> (&'static str, String) {
         let end = (0..=MAX_ERROR_TEXT).rev().find(|index| text.is_char_boundary(*index)).unwrap_or_default();
         text.truncate(end);
     }
-    (tag, text)
+    (error_code, text)
 }
 
 /// Decodes an error that another agent sent.
-pub(crate) fn decode_error(tag: &[u8], text: String, address: &str) -> RpcError {
-    match tag {
+pub(crate) fn decode_error(error_code: &[u8], text: String, address: &str) -> RpcError {
+    match error_code {
         b"no-leader" => RpcError::NoLeader,
         b"busy" => RpcError::Busy,
         b"unreachable" => RpcError::Unreachable,
@@ -96,8 +96,8 @@ pub(crate) fn decode_error(tag: &[u8], text: String, address: &str) -> RpcError 
 
 /// Converts an error into a gRPC status.
 pub(crate) fn to_status(error: &RpcError) -> Status {
-    let (tag, text) = encode_error(error);
-    let code = match tag {
+    let (error_code, text) = encode_error(error);
+    let code = match error_code {
         "busy" => Code::ResourceExhausted,
         "refused" => Code::FailedPrecondition,
         "security" => Code::PermissionDenied,
@@ -105,12 +105,12 @@ pub(crate) fn to_status(error: &RpcError) -> Status {
         _ => Code::Unavailable,
     };
     let mut status = Status::new(code, text);
-    status.metadata_mut().insert(ERROR_HEADER, MetadataValue::from_static(tag));
+    status.metadata_mut().insert(ERROR_HEADER, MetadataValue::from_static(error_code));
     status
 }
 
 /// The error that another agent sent, or `None` if the status came from the transport.
 pub(crate) fn from_status(status: &Status, address: &str) -> Option<RpcError> {
-    let tag = status.metadata().get(ERROR_HEADER)?;
-    Some(decode_error(tag.as_bytes(), status.message().to_owned(), address))
+    let error_code = status.metadata().get(ERROR_HEADER)?;
+    Some(decode_error(error_code.as_bytes(), status.message().to_owned(), address))
 }

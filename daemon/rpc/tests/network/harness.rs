@@ -19,7 +19,7 @@ pub struct Echo {
     runtime: Runtime,
     pub peers: Mutex<Vec<Peer>>,
     /// Each `NodeEvents` call waits for a permit.
-    pub gate: Semaphore,
+    pub node_events_permits: Semaphore,
     /// Signals that a subscriber has disconnected.
     pub unsubscribed: Notify,
 }
@@ -32,7 +32,7 @@ impl Service for Echo {
             Method::NodeRegister => Err(RpcError::Refused("not you\n — really".to_owned())),
             Method::ReadIndex => Err(RpcError::NoLeader),
             Method::NodeEvents => {
-                self.gate.acquire().await.unwrap().forget();
+                self.node_events_permits.acquire().await.unwrap().forget();
                 Ok(Vec::new())
             }
             _ => Ok(request.to_vec()),
@@ -94,8 +94,8 @@ impl Service for SpawningService {
 
 /// Port 0 on a loopback address unique to this test, so that a released port stays free.
 pub fn unique_address() -> SocketAddr {
-    static LAST: AtomicU16 = AtomicU16::new(0);
-    let [high, low] = LAST.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    static LAST_HOST_NUMBER: AtomicU16 = AtomicU16::new(0);
+    let [high, low] = LAST_HOST_NUMBER.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     ([127, 21, high, low], 0).into()
 }
 
@@ -133,7 +133,7 @@ impl EchoServer {
         let echo = Arc::new(Echo {
             runtime: runtime.clone(),
             peers: Mutex::default(),
-            gate: Semaphore::new(0),
+            node_events_permits: Semaphore::new(0),
             unsubscribed: Notify::new(),
         });
         listener.serve(&network, Arc::new(SpawningService(Arc::clone(&echo))), &runtime);

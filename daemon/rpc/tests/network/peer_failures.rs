@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nomadd_rpc::network::{Sockets, TcpSockets};
-use nomadd_rpc::{LinkEnd, Method, NetworkConfig, Reachability, RpcError, TrafficClass, Tunnel};
+use nomadd_rpc::{LinkCloseReason, Method, NetworkConfig, Reachability, RpcError, TrafficClass, Tunnel};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -172,7 +172,7 @@ async fn unresponsive_link_is_detected_on_both_sides() {
     while timeout(TIMEOUT, updates.next::<u64>()).await.unwrap().is_some() {}
     assert_eq!(updates.end_error().unwrap().reachability(), Reachability::Unresponsive, "{:?}", updates.end_error());
     timeout(TIMEOUT, server.echo.unsubscribed.notified()).await.unwrap();
-    assert_eq!(timeout(TIMEOUT, peer.link.wait_for_end()).await.unwrap(), LinkEnd::Unresponsive);
+    assert_eq!(timeout(TIMEOUT, peer.link.wait_for_close()).await.unwrap(), LinkCloseReason::Unresponsive);
     // A host that accepts connections and never sends anything.
     let error = echo_call(&*connection).await.unwrap_err();
     assert_eq!(error.reachability(), Reachability::Unresponsive, "{error:?}");
@@ -192,9 +192,9 @@ async fn idle_connection_and_subscription_stay_open() {
     let idle_time = config().limits.read_timeout * 3 / 2;
     let update = timeout(idle_time, updates.next::<u64>()).await;
     assert!(update.is_err(), "{update:?}");
-    assert!(timeout(Duration::ZERO, peer.link.wait_for_end()).await.is_err());
+    assert!(timeout(Duration::ZERO, peer.link.wait_for_close()).await.is_err());
     drop(updates);
-    assert!(timeout(idle_time, peer.link.wait_for_end()).await.is_err(), "an idle connection was dropped");
+    assert!(timeout(idle_time, peer.link.wait_for_close()).await.is_err(), "an idle connection was dropped");
     assert!(echo_call(&*connection).await.is_ok());
 }
 
@@ -208,5 +208,5 @@ async fn graceful_close_is_not_reported_as_unresponsive() {
     }
     let peer = server.last_peer();
     drop((updates, connection));
-    assert_eq!(timeout(TIMEOUT, peer.link.wait_for_end()).await.unwrap(), LinkEnd::Closed);
+    assert_eq!(timeout(TIMEOUT, peer.link.wait_for_close()).await.unwrap(), LinkCloseReason::Closed);
 }

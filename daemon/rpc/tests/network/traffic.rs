@@ -107,7 +107,7 @@ async fn calls_beyond_the_limit_fail_as_busy() {
             while !matches!(echo_call(&*connection).await, Err(RpcError::Busy)) {
                 tokio::task::yield_now().await;
             }
-            listener.echo.gate.add_permits(3);
+            listener.echo.node_events_permits.add_permits(3);
         };
         let (a, b, c, ()) = tokio::join!(slow(), slow(), slow(), fourth);
         assert!(a.is_ok() && b.is_ok() && c.is_ok(), "{a:?} {b:?} {c:?}");
@@ -149,7 +149,7 @@ async fn multiplexed_calls_each_get_their_own_response() {
         assert!(error.to_string().contains("node-allocations is a Subscription, not a Call"), "{error}");
         let large = vec![7; 100_000];
         assert_eq!(connection.call(Method::NodeHeartbeat, large.clone()).await.unwrap(), large);
-        listener.echo.gate.add_permits(200);
+        listener.echo.node_events_permits.add_permits(200);
     };
     let (slow, ()) = tokio::join!(slow, quick);
     assert!(slow.iter().all(Result::is_ok), "{slow:?}");
@@ -194,7 +194,7 @@ async fn calls_fall_back_to_separate_streams_if_multiplexing_is_rejected() {
 }
 
 #[tokio::test]
-async fn requests_beyond_the_byte_budget_fail_as_busy() {
+async fn requests_beyond_the_buffered_bytes_limit_fail_as_busy() {
     let limits = Limits { max_request_bytes: 4 << 20, ..Limits::default() };
     let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
     let connection = dial(NetworkConfig::plaintext("global"), listener.address);
@@ -204,7 +204,7 @@ async fn requests_beyond_the_byte_budget_fail_as_busy() {
 }
 
 #[tokio::test]
-async fn node_requests_do_not_use_the_server_byte_budget() {
+async fn node_and_server_requests_have_separate_byte_limits() {
     let limits = Limits { max_request_bytes: 4 << 20, ..Limits::default() };
     let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
     let connection = dial(NetworkConfig::plaintext("global"), listener.address);
@@ -214,7 +214,7 @@ async fn node_requests_do_not_use_the_server_byte_budget() {
     let others = async {
         while !matches!(call(Method::NodeUpdateAllocations).await, Err(RpcError::Busy)) {}
         let appended = call(Method::RaftAppend).await;
-        listener.echo.gate.add_permits(1);
+        listener.echo.node_events_permits.add_permits(1);
         assert!(appended.is_ok(), "{appended:?}");
     };
     tokio::join!(slow, others);
@@ -232,7 +232,7 @@ async fn call_without_a_response_times_out() {
 }
 
 #[tokio::test]
-async fn one_connection_serves_all_calls_of_a_class() {
+async fn one_connection_serves_all_calls_of_a_traffic_class() {
     let limits = Limits { max_connections: 2, ..Limits::default() };
     let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
     let network = dialer(NetworkConfig::plaintext("global"));

@@ -22,7 +22,7 @@ pub struct Version {
     explicit_segments: usize,
     prerelease: String,
     /// Whether `prerelease` is a distribution's package release (`18-amd64`), which does not sort before the version itself.
-    is_packaged: bool,
+    has_distro_suffix: bool,
 }
 
 impl Version {
@@ -49,7 +49,7 @@ impl Version {
         while segments.len() < 3 {
             segments.push(0);
         }
-        Some(Self { segments, explicit_segments, prerelease: prerelease.to_owned(), is_packaged: false })
+        Some(Self { segments, explicit_segments, prerelease: prerelease.to_owned(), has_distro_suffix: false })
     }
 
     /// Parses a node's value, which may carry a distribution's suffix: `6.1.0-18-amd64`, `6.8.9-300.fc40.x86_64`.
@@ -57,31 +57,36 @@ impl Version {
     /// A suffix counts as a distribution's if it is not valid SemVer, or if it starts with a digit and contains a letter.
     /// For a kernel (`is_kernel`), every suffix but `rc` does.
     pub fn parse_node_value(text: &str, is_kernel: bool) -> Option<Self> {
-        let Some(version) = Self::parse(text) else { return Self::parse_packaged(text) };
+        let Some(version) = Self::parse(text) else { return Self::parse_with_distro_suffix(text) };
         let suffix = version.prerelease.as_str();
-        let looks_packaged =
+        let looks_like_distro_suffix =
             suffix.starts_with(|c: char| c.is_ascii_digit()) && suffix.contains(|c: char| c.is_ascii_alphabetic());
-        let is_packaged = looks_packaged || is_kernel && !suffix.is_empty() && !suffix.starts_with("rc");
-        Some(Self { is_packaged, ..version })
+        let has_distro_suffix =
+            looks_like_distro_suffix || is_kernel && !suffix.is_empty() && !suffix.starts_with("rc");
+        Some(Self { has_distro_suffix, ..version })
     }
 
     /// Parses at least two numbers and a suffix that SemVer does not allow.
-    fn parse_packaged(text: &str) -> Option<Self> {
+    fn parse_with_distro_suffix(text: &str) -> Option<Self> {
         let (numbers, suffix) = text.trim().split_once(['-', '+', '_'])?;
         let version =
             Self::parse(numbers).filter(|version| version.explicit_segments > 1 && version.prerelease.is_empty())?;
         let is_suffix = suffix.chars().all(|c| c.is_ascii_alphanumeric() || "._-+~".contains(c));
-        is_suffix.then(|| Self { prerelease: suffix.to_owned(), is_packaged: !suffix.starts_with("rc"), ..version })
+        is_suffix.then(|| Self {
+            prerelease: suffix.to_owned(),
+            has_distro_suffix: !suffix.starts_with("rc"),
+            ..version
+        })
     }
 
     /// Whether this is a pre-release, which the `version` operator matches only against pre-releases of the same version.
     pub fn is_prerelease(&self) -> bool {
-        !self.prerelease.is_empty() && !self.is_packaged
+        !self.prerelease.is_empty() && !self.has_distro_suffix
     }
 
     /// Orders a version with a distribution's suffix against a requirement. The suffix counts only as far as the
     /// requirement spells it out.
-    fn compare_packaged(&self, required: &Self) -> Ordering {
+    fn compare_with_distro_suffix(&self, required: &Self) -> Ordering {
         self.compare_segments(required).then_with(|| {
             if ["rc", "alpha", "beta"].iter().any(|prefix| required.prerelease.starts_with(prefix)) {
                 return Ordering::Greater;
@@ -190,7 +195,7 @@ impl Requirements {
                 _ => return Err(VersionError::Malformed(part.to_owned())),
             };
             let version = part.get(operator_end..).unwrap_or_default();
-            let version = Version::parse(version).or_else(|| Version::parse_packaged(version));
+            let version = Version::parse(version).or_else(|| Version::parse_with_distro_suffix(version));
             requirements.push((operator, version.ok_or_else(|| VersionError::Malformed(part.to_owned()))?));
         }
         Ok(Self { requirements, strict })
@@ -202,7 +207,11 @@ impl Requirements {
     }
 
     fn satisfies(&self, operator: Operator, version: &Version, required: &Version) -> bool {
-        let ordering = if version.is_packaged { version.compare_packaged(required) } else { version.cmp(required) };
+        let ordering = if version.has_distro_suffix {
+            version.compare_with_distro_suffix(required)
+        } else {
+            version.cmp(required)
+        };
         match operator {
             Operator::Equal => return ordering.is_eq(),
             Operator::NotEqual => return ordering.is_ne(),
@@ -211,7 +220,7 @@ impl Requirements {
         // Under the loose rules, a pre-release only satisfies a requirement that names a pre-release of the same
         // version.
         let (is_prerelease, requires_prerelease) =
-            (version.is_prerelease(), !version.is_packaged && !required.prerelease.is_empty());
+            (version.is_prerelease(), !version.has_distro_suffix && !required.prerelease.is_empty());
         let bases_differ = version.compare_segments(required).is_ne();
         if !self.strict
             && (is_prerelease && (!requires_prerelease || bases_differ)

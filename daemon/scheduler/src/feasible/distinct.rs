@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use nomadd_model::Node;
 
-use crate::ask::{Ask, DistinctProperty, Scope};
+use crate::ask::{Ask, ConstraintScope, DistinctProperty};
 use crate::target::Target;
 
 /// The counts for all `distinct_property` constraints of one group.
@@ -32,7 +32,7 @@ impl PropertyCounts {
     /// Adds or removes an allocation on a node. `same_group` is whether it belongs to the group being placed.
     pub fn update_count(&mut self, node: &Node, same_group: bool, add: bool) {
         for (property, counts) in &mut self.constraints {
-            if property.scope == Scope::Group && !same_group {
+            if property.scope == ConstraintScope::Group && !same_group {
                 continue;
             }
             let Some(value) = resolve_target(&property.target, node) else { continue };

@@ -115,7 +115,7 @@ struct CsiNeed<'a> {
     id: String,
     volume: Option<Arc<StoredCsiVolume>>,
     /// An obstacle that applies to every node.
-    global_obstacle: Option<VolumeObstacle>,
+    obstacle_on_every_node: Option<VolumeObstacle>,
 }
 
 #[derive(Debug)]
@@ -135,8 +135,8 @@ impl<'a> VolumeNeeds<'a> {
             let source = request.source_for(index);
             if request.is_csi() {
                 let volume = state.csi_volume(&ask.job.namespace, &source).cloned();
-                let obstacle = volume.as_ref().and_then(|volume| global_obstacle(state, ask, request, volume));
-                csi.push(CsiNeed { request, id: source, volume, global_obstacle: obstacle });
+                let obstacle = volume.as_ref().and_then(|volume| obstacle_on_every_node(state, ask, request, volume));
+                csi.push(CsiNeed { request, id: source, volume, obstacle_on_every_node: obstacle });
             } else {
                 host.push(HostNeed {
                     request,
@@ -160,7 +160,7 @@ impl<'a> VolumeNeeds<'a> {
         let csi = self.csi.iter().map(move |need| {
             let plugin = need.check_node(ask, node)?;
             self.check_limit(state, ask, node, plugin, planned)?;
-            need.global_obstacle.clone().map_or(Ok(()), Err)
+            need.obstacle_on_every_node.clone().map_or(Ok(()), Err)
         });
         host.chain(csi).filter_map(Result::err)
     }
@@ -197,7 +197,7 @@ pub fn plugin_id<'a>(request: &'a VolumeRequest, volume: Option<&'a Arc<StoredCs
     existing.or_else(|| request.create.as_ref().map(|create| create.plugin_id.as_str()))
 }
 
-fn global_obstacle(
+fn obstacle_on_every_node(
     state: &State,
     ask: &Ask<'_>,
     request: &VolumeRequest,

@@ -10,7 +10,7 @@ use super::row_status::ExclusionKind;
 use super::run::count_at;
 use super::{PlacementRequest, PlacementRun, Placer};
 use crate::feasible;
-use crate::offer::amount_on;
+use crate::offer::amount_on_node;
 use crate::rank::binpack;
 
 /// The number of top-scoring nodes in a metric.
@@ -23,11 +23,11 @@ impl PlacementRun<'_, '_> {
         let Some((node_row, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {
             return NodeScoreMeta::default();
         };
-        let amount = amount_on(self.ask, node);
+        let amount = amount_on_node(self.ask, node);
         let mut applied_scores =
             vec![binpack::fit_score(placer.algorithm, node_row.used.plus(amount), node_row.capacity)];
         scores.insert("binpack".to_owned(), applied_scores[0]);
-        let collisions = count_at(&self.group_count, row);
+        let collisions = count_at(&self.group_counts_by_row, row);
         let anti_affinity = if collisions > 0 { binpack::anti_affinity(collisions, self.ask.group.count) } else { 0.0 };
         let penalty = if penalized_rows.contains(&row) { -1.0 } else { 0.0 };
         let affinity = self.affinity.get(row as usize).copied().unwrap_or(0.0);
@@ -41,7 +41,7 @@ impl PlacementRun<'_, '_> {
                 applied_scores.push(score);
             }
         }
-        let boost = self.index.spreads.boost(count_at(&self.spread_tuples, row));
+        let boost = self.candidate_index.spreads.boost(count_at(&self.spread_tuples, row));
         if boost != 0.0 {
             scores.insert("allocation-spread".to_owned(), boost);
             applied_scores.push(boost);
@@ -56,14 +56,14 @@ impl PlacementRun<'_, '_> {
         metric.score_meta_data.push(self.score_breakdown(placer, row, &request.penalized_rows));
         let mut others = Vec::new();
         while others.len() < TOP_SCORES - 1 {
-            let Some(entry) = self.index.pop() else { break };
+            let Some(entry) = self.candidate_index.pop() else { break };
             others.push(entry);
         }
         for entry in others {
             if entry.row != row {
                 metric.score_meta_data.push(self.score_breakdown(placer, entry.row, &request.penalized_rows));
             }
-            self.index.put_back(entry);
+            self.candidate_index.put_back(entry);
         }
         metric
     }
@@ -107,7 +107,7 @@ impl PlacementRun<'_, '_> {
         let mut eligibility = BTreeMap::new();
         for (class, ready_count) in placer.fleet.classes().iter().zip(&placer.ready_nodes.by_class) {
             if *ready_count > 0 {
-                let eligible = feasible::check_stable_class_rules(self.ask, &class.sample).is_ok();
+                let eligible = feasible::check_stable_class_rules(self.ask, &class.sample_node).is_ok();
                 *eligibility.entry(class.computed.to_string()).or_insert(false) |= eligible;
             }
         }

@@ -10,29 +10,29 @@ use nomadd_model::{AllocatedResources, Allocation, Node};
 
 use super::row_status::{CANDIDATE, ExclusionKind, OUT_OF_SCOPE, RowStatuses};
 use super::{NodeChoice, PlacementRequest, Placer};
-use crate::ask::{Ask, Scope};
+use crate::ask::{Ask, ConstraintScope};
 use crate::feasible;
 use crate::feasible::distinct::PropertyCounts;
 use crate::feasible::volumes::VolumeNeeds;
 use crate::fleet::{Row, ScoreCache};
-use crate::offer::amount_on;
+use crate::offer::amount_on_node;
 use crate::rank::binpack::{self, ResourceAmount};
-use crate::rank::index::{Entry, Index, SpreadCost};
+use crate::rank::index::{CandidateIndex, Entry, SpreadCost};
 use crate::rank::spread::Spreads;
 
 /// The placement state of one group.
 pub struct PlacementRun<'a, 'b> {
     /// The group's requirements.
     pub ask: &'b Ask<'a>,
-    pub(super) index: Index,
+    pub(super) candidate_index: CandidateIndex,
     pub(super) statuses: RowStatuses,
     pub(super) spread_tuples: Vec<u32>,
     pub(super) affinity: Vec<f64>,
-    pub(super) group_count: Vec<u32>,
-    job_count: Vec<u32>,
+    pub(super) group_counts_by_row: Vec<u32>,
+    job_counts_by_row: Vec<u32>,
     /// How much score the pending choice gives up for a better spread.
     spread_cost: SpreadCost,
-    properties: PropertyCounts,
+    distinct_property_counts: PropertyCounts,
     property_parked: Vec<u32>,
     /// Rows without the volume of the allocation that is being placed.
     volume_parked: Vec<u32>,
@@ -49,34 +49,40 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         let spreads = Spreads::new(&ask.spreads, ask.total_spread_weight, ask.group.count);
         let mut run = Self {
             ask,
-            index: Index::new(buffers.take(nodes), std::mem::take(&mut buffers.entries), seed, spreads),
+            candidate_index: CandidateIndex::new(
+                buffers.take(nodes),
+                std::mem::take(&mut buffers.entries),
+                seed,
+                spreads,
+            ),
             statuses: RowStatuses::new(buffers.take(nodes)),
             spread_tuples: buffers.take(if ask.spreads.is_empty() { 0 } else { nodes }),
             affinity: if ask.affinities.is_empty() { Vec::new() } else { vec![0.0; nodes] },
-            group_count: buffers.take(nodes),
-            job_count: buffers.take(if ask.distinct_hosts == Some(Scope::Job) { nodes } else { 0 }),
+            group_counts_by_row: buffers.take(nodes),
+            job_counts_by_row: buffers.take(if ask.distinct_hosts == Some(ConstraintScope::Job) { nodes } else { 0 }),
             spread_cost: SpreadCost::default(),
-            properties: PropertyCounts::new(ask),
+            distinct_property_counts: PropertyCounts::new(ask),
             property_parked: Vec::new(),
             volume_parked: Vec::new(),
             volume_needs: None,
         };
         run.count_live(placer);
         // Reserved cores amount to different MHz on each node, so their scores are not cached.
-        let mut score_cache = (ask.cores == 0).then(|| placer.fleet.take_score_cache(placer.algorithm, ask.amount));
+        let mut score_cache =
+            (ask.cores == 0).then(|| placer.fleet.take_score_cache(placer.algorithm, ask.resource_amount));
         run.find_candidates(placer, &mut score_cache);
         if let Some(score_cache) = score_cache {
             placer.fleet.put_score_cache(score_cache);
         }
-        run.index.build_heaps();
+        run.candidate_index.build_heaps();
         run
     }
 
     /// Returns the borrowed buffers to the fleet.
     pub fn finish(self, placer: &mut Placer<'_>) {
-        let Self { statuses, spread_tuples, group_count, job_count, index, .. } = self;
-        let (generations, entries) = index.into_buffers();
-        for buffer in [statuses.by_row, spread_tuples, group_count, job_count, generations] {
+        let Self { statuses, spread_tuples, group_counts_by_row, job_counts_by_row, candidate_index, .. } = self;
+        let (generations, entries) = candidate_index.into_buffers();
+        for buffer in [statuses.by_row, spread_tuples, group_counts_by_row, job_counts_by_row, generations] {
             placer.fleet.buffers.put(buffer);
         }
         placer.fleet.buffers.entries = entries;
@@ -87,8 +93,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         let ask = self.ask;
         let group_rows = placer.live_rows.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
         // Other groups matter only to a job-level `distinct_*` constraint.
-        let counts_job = ask.distinct_hosts == Some(Scope::Job)
-            || ask.distinct_properties.iter().any(|property| property.scope == Scope::Job);
+        let counts_job = ask.distinct_hosts == Some(ConstraintScope::Job)
+            || ask.distinct_properties.iter().any(|property| property.scope == ConstraintScope::Job);
         let others = counts_job.then(|| {
             let groups = placer.live_rows.iter().filter(|(name, _)| **name != ask.group.name);
             // A group is placed in one run, so earlier placements belong to other groups.
@@ -96,23 +102,23 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         });
         let others = others.into_iter().flatten().map(|row| (*row, false));
         for (row, same_group) in group_rows.map(|row| (*row, true)).chain(others) {
-            adjust_count(&mut self.job_count, row, 1);
+            adjust_count(&mut self.job_counts_by_row, row, 1);
             let Some(node) = placer.fleet.node(row) else { continue };
             if same_group {
-                adjust_count(&mut self.group_count, row, 1);
-                let tuple = self.index.spreads.tuple(node);
-                self.index.spreads.adjust_count(tuple, 1);
+                adjust_count(&mut self.group_counts_by_row, row, 1);
+                let tuple = self.candidate_index.spreads.tuple(node);
+                self.candidate_index.spreads.adjust_count(tuple, 1);
             }
-            self.properties.update_count(node, same_group, true);
+            self.distinct_property_counts.update_count(node, same_group, true);
         }
     }
 
     /// Finds the candidates, and records why the other nodes are excluded.
     fn find_candidates(&mut self, placer: &Placer<'_>, score_cache: &mut Option<ScoreCache>) {
         let ask = self.ask;
-        let per_node = feasible::needs_node_check(ask);
-        let unique_affinity = ask.affinities.iter().any(|(rule, _)| rule.is_unique);
-        let unique_spread = self.index.spreads.is_unique();
+        let per_node_check = feasible::needs_node_check(ask);
+        let per_node_affinity = ask.affinities.iter().any(|(rule, _)| rule.varies_within_class);
+        let per_node_spread = self.candidate_index.spreads.varies_within_class();
         // Cached per class: the exclusion reason, or the affinity score and spread tuple.
         let mut classes: Vec<Option<(u32, f64, u32)>> = vec![None; placer.fleet.classes().len()];
         for (position, row_flags) in placer.fleet.flags().iter().enumerate() {
@@ -125,11 +131,16 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                 Some(cached) => cached,
                 None => {
                     let Some(entry) = placer.fleet.classes().get(class) else { continue };
-                    let cached = match feasible::check_class(ask, &entry.sample) {
+                    let cached = match feasible::check_class(ask, &entry.sample_node) {
                         Err(reason) => (self.status_for_reason(reason, ExclusionKind::Filtered), 0.0, 0),
                         Ok(()) => {
-                            let affinity = if unique_affinity { 0.0 } else { affinity_score(ask, &entry.sample) };
-                            let tuple = if unique_spread { 0 } else { self.index.spreads.tuple(&entry.sample) };
+                            let affinity =
+                                if per_node_affinity { 0.0 } else { affinity_score(ask, &entry.sample_node) };
+                            let tuple = if per_node_spread {
+                                0
+                            } else {
+                                self.candidate_index.spreads.tuple(&entry.sample_node)
+                            };
                             (CANDIDATE, affinity, tuple)
                         }
                     };
@@ -143,18 +154,18 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                 self.set_status(placer, row_number, status);
                 continue;
             }
-            if per_node || unique_affinity || unique_spread {
+            if per_node_check || per_node_affinity || per_node_spread {
                 let Some(node) = placer.fleet.node(row_number) else { continue };
-                if per_node && let Err(reason) = feasible::check_node(ask, node) {
+                if per_node_check && let Err(reason) = feasible::check_node(ask, node) {
                     let reason = self.status_for_reason(reason, ExclusionKind::Filtered);
                     self.set_status(placer, row_number, reason);
                     continue;
                 }
-                if unique_affinity {
+                if per_node_affinity {
                     affinity = affinity_score(ask, node);
                 }
-                if unique_spread {
-                    tuple = self.index.spreads.tuple(node);
+                if per_node_spread {
+                    tuple = self.candidate_index.spreads.tuple(node);
                 }
             }
             set_at(&mut self.spread_tuples, row_number, tuple);
@@ -173,7 +184,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                 Some(binpack_score) => binpack_score,
                 None => {
                     let Some(row) = placer.fleet.row(row_number) else { continue };
-                    let Some(amount) = self.amount(placer, row_number, row) else { continue };
+                    let Some(amount) = self.amount_if_fits(placer, row_number, row) else { continue };
                     let binpack_score = binpack::fit_score(placer.algorithm, row.used.plus(amount), row.capacity);
                     if let Some(slot) = &mut cache_slot {
                         **slot = binpack_score;
@@ -182,7 +193,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                 }
             };
             let (score_count, sum) = self.score_totals(row_number, binpack_score);
-            self.index.add(row_number, tuple, score_count, sum);
+            self.candidate_index.add(row_number, tuple, score_count, sum);
         }
     }
 
@@ -223,17 +234,17 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     /// returns `None`.
     fn score(&mut self, placer: &Placer<'_>, row: u32) -> Option<(u32, f64)> {
         let node_row = placer.fleet.row(row)?;
-        let amount = self.amount(placer, row, node_row)?;
+        let amount = self.amount_if_fits(placer, row, node_row)?;
         Some(
             self.score_totals(row, binpack::fit_score(placer.algorithm, node_row.used.plus(amount), node_row.capacity)),
         )
     }
 
     /// The resources that the group would use on a row. For an excluded row, records the reason and returns `None`.
-    fn amount(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<ResourceAmount> {
+    fn amount_if_fits(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<ResourceAmount> {
         let has_conflict = match self.ask.distinct_hosts {
-            Some(Scope::Job) => count_at(&self.job_count, row) > 0,
-            Some(Scope::Group) => count_at(&self.group_count, row) > 0,
+            Some(ConstraintScope::Job) => count_at(&self.job_counts_by_row, row) > 0,
+            Some(ConstraintScope::Group) => count_at(&self.group_counts_by_row, row) > 0,
             None => false,
         };
         if has_conflict {
@@ -242,8 +253,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             return None;
         }
         let amount = match (self.ask.cores, placer.fleet.node(row)) {
-            (1.., Some(node)) => amount_on(self.ask, node),
-            _ => self.ask.amount,
+            (1.., Some(node)) => amount_on_node(self.ask, node),
+            _ => self.ask.resource_amount,
         };
         if let Some(dimension) = node_row.exhausted_dimension(amount) {
             let reason = self.status_for_reason(dimension, ExclusionKind::Exhausted);
@@ -256,7 +267,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     /// The count and sum of a row's scores, given its bin-packing score.
     fn score_totals(&self, row: u32, binpack_score: f64) -> (u32, f64) {
         let (mut score_count, mut sum) = (1, binpack_score);
-        let collisions = count_at(&self.group_count, row);
+        let collisions = count_at(&self.group_counts_by_row, row);
         if collisions > 0 {
             score_count += 1;
             sum += binpack::anti_affinity(collisions, self.ask.group.count);
@@ -273,11 +284,11 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         if !self.is_feasible_if_empty(row) {
             return;
         }
-        self.index.remove(row);
+        self.candidate_index.remove(row);
         self.set_status(placer, row, CANDIDATE);
         if let Some((score_count, sum)) = self.score(placer, row) {
             let tuple = count_at(&self.spread_tuples, row);
-            self.index.insert(row, tuple, score_count, sum);
+            self.candidate_index.insert(row, tuple, score_count, sum);
         }
     }
 
@@ -320,18 +331,22 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     fn adjust_counts(&mut self, placer: &Placer<'_>, row: u32, same_group: bool, delta: i64) {
-        adjust_count(&mut self.job_count, row, delta);
+        adjust_count(&mut self.job_counts_by_row, row, delta);
         let Some(node) = placer.fleet.node(row) else { return };
         if same_group {
-            adjust_count(&mut self.group_count, row, delta);
-            if !self.index.spreads.is_empty() {
+            adjust_count(&mut self.group_counts_by_row, row, delta);
+            if !self.candidate_index.spreads.is_empty() {
                 // Existing allocations may be on nodes that are not candidates and have no cached tuple.
                 let is_cached = self.statuses.get(row) == CANDIDATE;
-                let tuple = if is_cached { count_at(&self.spread_tuples, row) } else { self.index.spreads.tuple(node) };
-                self.index.adjust_spread_count(tuple, delta);
+                let tuple = if is_cached {
+                    count_at(&self.spread_tuples, row)
+                } else {
+                    self.candidate_index.spreads.tuple(node)
+                };
+                self.candidate_index.adjust_spread_count(tuple, delta);
             }
         }
-        self.properties.update_count(node, same_group, delta > 0);
+        self.distinct_property_counts.update_count(node, same_group, delta > 0);
     }
 
     /// Finds the best node for one allocation. Call `commit` with the result before placing the next one.
@@ -339,14 +354,14 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         // A node that lacked the previous allocation's volume may have this one's.
         let parked = std::mem::take(&mut self.volume_parked);
         self.unpark(placer, parked);
-        if let Some(choice) = request.preferred.and_then(|row| self.place_on(placer, row, request)) {
+        if let Some(choice) = request.preferred_row.and_then(|row| self.place_on(placer, row, request)) {
             return Some(choice);
         }
         let mut skipped: Vec<Entry> = Vec::new();
         let mut penalized: Option<(Entry, f64)> = None;
         let mut chosen = None;
-        while let Some(entry) = self.index.pop() {
-            let score = self.index.final_score(&entry);
+        while let Some(entry) = self.candidate_index.pop() {
+            let score = self.candidate_index.final_score(&entry);
             if request.penalized_rows.contains(&entry.row) {
                 let score = self.penalized_score(&entry);
                 match &mut penalized {
@@ -378,15 +393,22 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         {
             chosen = Some((penalized_entry, best, resources));
         }
-        let cost = self.index.last_cost();
+        let cost = self.candidate_index.last_cost();
         skipped.extend(penalized.map(|(entry, _)| entry));
         for entry in skipped {
-            self.index.put_back(entry);
+            self.candidate_index.put_back(entry);
         }
         let (entry, score, resources) = chosen?;
         self.spread_cost = cost;
-        let metrics = request.detailed.then(|| Arc::new(self.detailed_metric(placer, entry.row, request)));
-        Some(NodeChoice { row: entry.row, index: request.index, resources, score, metrics, preempted: Vec::new() })
+        let metrics = request.with_metrics.then(|| Arc::new(self.detailed_metric(placer, entry.row, request)));
+        Some(NodeChoice {
+            row: entry.row,
+            name_index: request.name_index,
+            resources,
+            score,
+            metrics,
+            preempted: Vec::new(),
+        })
     }
 
     /// Tries one specific node.
@@ -398,8 +420,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         let meta = self.score_breakdown(placer, row, &request.penalized_rows);
         let score = meta.norm_score;
         self.spread_cost = SpreadCost::default();
-        let metrics = request.detailed.then(|| Arc::new(self.detailed_metric(placer, row, request)));
-        Some(NodeChoice { row, index: request.index, resources, score, metrics, preempted: Vec::new() })
+        let metrics = request.with_metrics.then(|| Arc::new(self.detailed_metric(placer, row, request)));
+        Some(NodeChoice { row, name_index: request.name_index, resources, score, metrics, preempted: Vec::new() })
     }
 
     /// Runs the final checks on the selected node, and excludes the node if they fail.
@@ -410,13 +432,13 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         request: &PlacementRequest,
     ) -> Option<Option<Arc<AllocatedResources>>> {
         let node = placer.fleet.node(row)?.clone();
-        if let Err(reason) = self.properties.check(&node) {
+        if let Err(reason) = self.distinct_property_counts.check(&node) {
             let reason = self.status_for_reason(reason, ExclusionKind::Distinct);
             self.exclude(placer, row, reason);
             self.property_parked.push(row);
             return None;
         }
-        if let Some(reason) = self.volume_obstacle(placer, &node, request.index) {
+        if let Some(reason) = self.volume_obstacle(placer, &node, request.name_index) {
             let reason = self.status_for_reason(reason, ExclusionKind::Filtered);
             self.exclude(placer, row, reason);
             self.volume_parked.push(row);
@@ -454,31 +476,32 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     fn exclude(&mut self, placer: &Placer<'_>, row: u32, reason: u32) {
-        self.index.remove(row);
+        self.candidate_index.remove(row);
         self.set_status(placer, row, reason);
     }
 
     fn penalized_score(&self, entry: &Entry) -> f64 {
         let (row, tuple) = (entry.row, count_at(&self.spread_tuples, entry.row));
         let mut score_count = 2;
-        score_count += u32::from(count_at(&self.group_count, row) > 0) + u32::from(!self.ask.affinities.is_empty());
-        crate::rank::index::mean(entry.sum - 1.0, score_count, self.index.spreads.boost(tuple))
+        score_count +=
+            u32::from(count_at(&self.group_counts_by_row, row) > 0) + u32::from(!self.ask.affinities.is_empty());
+        crate::rank::index::mean(entry.score_sum - 1.0, score_count, self.candidate_index.spreads.boost(tuple))
     }
 
     /// Commits a choice: adds it to the node's usage, counts the allocation and rescores the node.
     pub fn commit(&mut self, placer: &mut Placer<'_>, choice: &NodeChoice) {
         let row = choice.row;
-        self.index.spend(self.spread_cost);
+        self.candidate_index.charge_spread_budget(self.spread_cost);
         let amount = match (self.ask.cores, placer.fleet.node(row)) {
-            (1.., Some(node)) => amount_on(self.ask, node),
-            _ => self.ask.amount,
+            (1.., Some(node)) => amount_on_node(self.ask, node),
+            _ => self.ask.resource_amount,
         };
         placer.fleet.add_usage(row, amount, 1);
         if let Some(node) = placer.fleet.node(row).filter(|_| !self.ask.group.volumes.is_empty()) {
-            placer.planned_volumes.add(self.ask, node.id, choice.index);
+            placer.planned_volumes.add(self.ask, node.id, choice.name_index);
             self.volume_needs = None;
         }
-        if self.ask.distinct_hosts == Some(Scope::Job) || !self.properties.is_empty() {
+        if self.ask.distinct_hosts == Some(ConstraintScope::Job) || !self.distinct_property_counts.is_empty() {
             placer.placed_rows.push(row);
         }
         self.adjust_counts(placer, row, true, 1);

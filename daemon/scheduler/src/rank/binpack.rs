@@ -1,6 +1,6 @@
 //! Per-node scores: bin packing, job anti-affinity and preemption. The formulas are Nomad's.
 
-use nomadd_state::ResourceFootprint;
+use nomadd_state::ComparableResources;
 
 /// An amount of resources: CPU in MHz, memory and disk in MB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct ResourceAmount {
 
 impl ResourceAmount {
     /// The CPU, memory and disk of a footprint (the total resources of an allocation).
-    pub const fn from_footprint(footprint: &ResourceFootprint) -> Self {
+    pub const fn from_footprint(footprint: &ComparableResources) -> Self {
         Self { cpu: footprint.cpu_shares, memory: footprint.memory_mb, disk: footprint.disk_mb }
     }
     /// The sum.

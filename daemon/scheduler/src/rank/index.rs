@@ -18,14 +18,14 @@ const MAX_SPARE_BUFFERS: usize = 32;
 /// The fraction of the total score so far that may be traded for a better spread.
 const SPREAD_BUDGET: f64 = 0.015;
 /// The fraction of the best score that one placement may trade for a better spread.
-const SPREAD_LIMIT: f64 = 0.5;
+const MAX_TRADE_PER_PLACEMENT: f64 = 0.5;
 
 /// A node that fits, with the sum of its scores without spread and penalty.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry {
-    key: u64,
+    sort_key: u64,
     /// The sum of scores.
-    pub sum: f64,
+    pub score_sum: f64,
     /// The node's index in the fleet, the scheduler's cached table of nodes.
     pub row: u32,
     generation: u32,
@@ -34,7 +34,7 @@ pub struct Entry {
 
 impl PartialEq for Entry {
     fn eq(&self, other: &Self) -> bool {
-        self.key == other.key && self.row == other.row
+        self.sort_key == other.sort_key && self.row == other.row
     }
 }
 impl Eq for Entry {}
@@ -45,7 +45,7 @@ impl PartialOrd for Entry {
 }
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.key.cmp(&other.key).then_with(|| other.row.cmp(&self.row))
+        self.sort_key.cmp(&other.sort_key).then_with(|| other.row.cmp(&self.row))
     }
 }
 
@@ -65,7 +65,7 @@ struct Bucket {
 
 /// All candidates of one group.
 #[derive(Debug)]
-pub struct Index {
+pub struct CandidateIndex {
     buckets: Vec<Bucket>,
     bucket_ids: HashMap<(u32, u32), u32>,
     by_tuple: Vec<Vec<u32>>,
@@ -87,7 +87,7 @@ pub struct Index {
     pub spreads: Spreads,
 }
 
-impl Index {
+impl CandidateIndex {
     /// Creates an empty index. `generations` must be zeroed and as long as the fleet; `spare_buffers` holds buffers to reuse.
     pub fn new(generations: Vec<u32>, spare_buffers: Vec<Vec<Entry>>, seed: u64, spreads: Spreads) -> Self {
         Self {
@@ -122,7 +122,7 @@ impl Index {
         (generations, spare_buffers)
     }
 
-    fn key(&self, row: u32, sum: f64) -> u64 {
+    fn sort_key(&self, row: u32, sum: f64) -> u64 {
         let bits = (sum as f32).to_bits();
         let ordered = if bits >> 31 == 1 { !bits } else { bits | 0x8000_0000 };
         // Keeping 7 bits of the mantissa gives steps of 0.4 to 0.8 %.
@@ -150,7 +150,7 @@ impl Index {
 
     /// Adds a candidate during bulk insertion, which `build_heaps` completes.
     #[inline]
-    pub fn add(&mut self, row: u32, tuple: u32, score_count: u32, sum: f64) {
+    pub fn add(&mut self, row: u32, tuple: u32, score_count: u32, score_sum: f64) {
         let (previous_key, bucket) = self.last_bucket;
         let bucket = if previous_key == (tuple, score_count) { bucket } else { self.bucket(tuple, score_count) };
         self.last_bucket = ((tuple, score_count), bucket);
@@ -158,7 +158,7 @@ impl Index {
             self.pending_entries.push(self.spare_buffers.pop().unwrap_or_default());
         }
         let generation = self.generations.get(row as usize).copied().unwrap_or(0);
-        let entry = Entry { key: self.key(row, sum), sum, row, generation, bucket };
+        let entry = Entry { sort_key: self.sort_key(row, score_sum), score_sum, row, generation, bucket };
         if let Some(entries) = self.pending_entries.get_mut(bucket as usize) {
             entries.push(entry);
         }
@@ -174,10 +174,10 @@ impl Index {
     }
 
     /// Inserts a row, or repositions it for a new score.
-    pub fn insert(&mut self, row: u32, tuple: u32, score_count: u32, sum: f64) {
+    pub fn insert(&mut self, row: u32, tuple: u32, score_count: u32, score_sum: f64) {
         let generation = self.remove(row);
         let bucket = self.bucket(tuple, score_count);
-        let entry = Entry { key: self.key(row, sum), sum, row, generation, bucket };
+        let entry = Entry { sort_key: self.sort_key(row, score_sum), score_sum, row, generation, bucket };
         self.put_back(entry);
     }
 
@@ -207,9 +207,9 @@ impl Index {
 
     /// The final score of an entry.
     pub fn final_score(&self, entry: &Entry) -> f64 {
-        self.buckets
-            .get(entry.bucket as usize)
-            .map_or(f64::NEG_INFINITY, |bucket| mean(entry.sum, bucket.score_count, self.spreads.boost(bucket.tuple)))
+        self.buckets.get(entry.bucket as usize).map_or(f64::NEG_INFINITY, |bucket| {
+            mean(entry.score_sum, bucket.score_count, self.spreads.boost(bucket.tuple))
+        })
     }
 
     /// The cost of the entry that `pop` last returned.
@@ -218,7 +218,7 @@ impl Index {
     }
 
     /// Charges a chosen entry's cost to the spread budget.
-    pub fn spend(&mut self, cost: SpreadCost) {
+    pub fn charge_spread_budget(&mut self, cost: SpreadCost) {
         self.best_sum += cost.best.abs();
         self.traded += cost.traded;
     }
@@ -254,7 +254,7 @@ impl Index {
         }
         // Spread values below their target come first, while the budget lasts.
         let budget = SPREAD_BUDGET * (self.best_sum + best.abs()) - self.traded;
-        let floor = best - budget.min(SPREAD_LIMIT * best.abs());
+        let floor = best - budget.min(MAX_TRADE_PER_PLACEMENT * best.abs());
         let mut chosen = (floor, None);
         for (bucket, (score, candidate)) in self.final_scores.iter().zip(&self.buckets).enumerate() {
             if *score >= chosen.0 && !self.spreads.is_full(candidate.tuple) {
@@ -271,7 +271,8 @@ impl Index {
         while bucket.heap.peek().is_some_and(|top| self.generations.get(top.row as usize) != Some(&top.generation)) {
             bucket.heap.pop();
         }
-        let score = bucket.heap.peek().map(|top| mean(top.sum, bucket.score_count, self.spreads.boost(bucket.tuple)));
+        let score =
+            bucket.heap.peek().map(|top| mean(top.score_sum, bucket.score_count, self.spreads.boost(bucket.tuple)));
         if let Some(slot) = self.final_scores.get_mut(position) {
             *slot = score.unwrap_or(f64::NEG_INFINITY);
         }
@@ -313,8 +314,8 @@ pub fn mean(sum: f64, score_count: u32, boost: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn index(nodes: usize) -> Index {
-        Index::new(vec![0; nodes], Vec::new(), 7, Spreads::new(&[], 0.0, 1))
+    fn index(nodes: usize) -> CandidateIndex {
+        CandidateIndex::new(vec![0; nodes], Vec::new(), 7, Spreads::new(&[], 0.0, 1))
     }
 
     #[test]
@@ -337,7 +338,7 @@ mod tests {
     #[test]
     fn near_ties_of_a_large_fleet_are_broken_by_the_seed() {
         let best_row = |seed| {
-            let mut index = Index::new(vec![0; 1000], Vec::new(), seed, Spreads::new(&[], 0.0, 1));
+            let mut index = CandidateIndex::new(vec![0; 1000], Vec::new(), seed, Spreads::new(&[], 0.0, 1));
             (0..1000).for_each(|row| index.add(row, 0, 1, 0.5 + f64::from(row) * 1e-6));
             index.build_heaps();
             index.pop().unwrap().row

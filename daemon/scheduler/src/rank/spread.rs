@@ -16,7 +16,7 @@ const ABSENT: u32 = u32::MAX;
 /// The counts of one spread block.
 #[derive(Debug)]
 struct Block {
-    target: Target,
+    attribute: Target,
     /// Weight over the sum of weights.
     relative_weight: f64,
     has_targets: bool,
@@ -55,7 +55,7 @@ impl Spreads {
         let blocks = asks
             .iter()
             .map(|ask| Block {
-                target: ask.target.clone(),
+                attribute: ask.target.clone(),
                 relative_weight: if sum_of_weights > 0.0 { ask.weight / sum_of_weights } else { 0.0 },
                 has_targets: !ask.desired.is_empty(),
                 implicit_target: ask.desired.get("*").copied(),
@@ -91,8 +91,8 @@ impl Spreads {
     }
 
     /// Whether nodes of one computed class may be in different tuples.
-    pub fn is_unique(&self) -> bool {
-        self.blocks.iter().any(|block| block.target.is_unique())
+    pub fn varies_within_class(&self) -> bool {
+        self.blocks.iter().any(|block| block.attribute.varies_within_class())
     }
 
     /// The tuple of a node.
@@ -106,8 +106,8 @@ impl Spreads {
         let mut values = std::mem::take(&mut self.scratch);
         values.clear();
         for block in &mut self.blocks {
-            let id = if block.target == Target::NodeId { node.id.to_string() } else { String::new() };
-            let value = match block.target.resolve(node, &id).map(str::to_owned) {
+            let id = if block.attribute == Target::NodeId { node.id.to_string() } else { String::new() };
+            let value = match block.attribute.resolve(node, &id).map(str::to_owned) {
                 None => ABSENT,
                 Some(text) => match block.values.get(&text) {
                     Some(existing) => *existing,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use nomadd_model::{Allocation, AllocationId, DeploymentId, DeploymentStatus, TaskGroup};
 
 use crate::reconcile::classify::{is_replaced, is_terminal};
-use crate::reconcile::deployment::{self, strategy};
-use crate::reconcile::names::index_of;
+use crate::reconcile::deployment::{self, update_strategy};
+use crate::reconcile::names::allocation_index;
 use crate::reconcile::{AllocationSet, ReconcileContext};
 
 /// The allocations of a group by their role in a rollout.
@@ -73,8 +73,8 @@ pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: 
         || destructive.values().any(|allocation| !is_terminal(allocation) && is_of_earlier_version(cx, allocation));
     let count = match cx.deployment.and_then(|deployment| deployment.task_groups.get(&group.name)) {
         Some(state) if deployment::is_canarying(cx.deployment, &group.name) => state.desired_canaries,
-        None if !cx.batch && !cx.was_deployed(&group.name) && is_update() => {
-            strategy(group).map_or(0, |update| update.canary)
+        None if !cx.batch && !cx.version_had_deployment(&group.name) && is_update() => {
+            update_strategy(group).map_or(0, |update| update.canary)
         }
         _ => 0,
     };
@@ -83,7 +83,7 @@ pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: 
 
 /// The indexes for new canaries: first those of the allocations to replace, then the lowest ones that no canary has.
 pub fn pick_indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
-    let to_replace: BTreeSet<u64> = destructive.values().map(|allocation| index_of(allocation)).collect();
+    let to_replace: BTreeSet<u64> = destructive.values().map(|allocation| allocation_index(allocation)).collect();
     to_replace.into_iter().chain(0..).filter(|index| taken.insert(*index)).take(count).collect()
 }
 
@@ -93,11 +93,11 @@ pub fn superseded(cx: &ReconcileContext<'_>, group: &str, untainted: &Allocation
     let placed = state.filter(|state| state.promoted).map_or(&[][..], |state| &state.placed_canaries);
     let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|allocation| !is_terminal(allocation));
     let (indexes, versions): (BTreeSet<u64>, Vec<u64>) =
-        live.map(|allocation| (index_of(allocation), allocation.job_version)).unzip();
+        live.map(|allocation| (allocation_index(allocation), allocation.job_version)).unzip();
     let Some(version) = versions.into_iter().min() else { return Vec::new() };
     let old = untainted
         .values()
-        .filter(|allocation| allocation.job_version < version && indexes.contains(&index_of(allocation)));
+        .filter(|allocation| allocation.job_version < version && indexes.contains(&allocation_index(allocation)));
     old.filter(|allocation| !allocation.desired_status.is_terminal() && !is_replaced(allocation))
         .map(|allocation| allocation.id)
         .collect()

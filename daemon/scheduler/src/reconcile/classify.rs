@@ -12,7 +12,7 @@ use crate::reconcile::{AllocationSet, ReconcileContext, reason, reschedule};
 
 /// The allocations of a group, by class.
 #[derive(Debug, Default)]
-pub struct Classes {
+pub struct AllocationsByClass {
     /// Allocations on healthy nodes, including terminal ones.
     pub untainted: AllocationSet,
     /// Allocations that are marked for migration.
@@ -34,10 +34,10 @@ pub fn needs_reconnect(allocation: &Allocation) -> bool {
 /// preempted, or its client stopped it although it should run. The next allocation with its name succeeds it and
 /// inherits its ephemeral disk.
 pub fn awaits_successor(job: &Job, allocation: &Allocation) -> bool {
-    let has_work = !(job.kind.is_batch() && has_completed(allocation));
+    let has_work_left = !(job.kind.is_batch() && has_completed(allocation));
     let is_unreplaced = match allocation.desired_status {
-        DesiredStatus::Run => allocation.client_status == ClientStatus::Complete && has_work,
-        DesiredStatus::Evict => has_work,
+        DesiredStatus::Run => allocation.client_status == ClientStatus::Complete && has_work_left,
+        DesiredStatus::Evict => has_work_left,
         DesiredStatus::Stop => {
             allocation.client_status == ClientStatus::Lost || allocation.desired_transition.migrate == Some(true)
         }
@@ -138,7 +138,7 @@ pub fn is_node_gone(node: Option<&Node>, rules: DisconnectRules) -> bool {
     })
 }
 
-impl Classes {
+impl AllocationsByClass {
     /// Classifies the allocations of a group.
     pub fn new(cx: &ReconcileContext<'_>, allocations: impl Iterator<Item = Arc<Allocation>>) -> Self {
         let mut classes = Self::default();
@@ -192,11 +192,11 @@ impl Classes {
             };
         }
         // Until its client reports after the reconnect, a successor would consider its disk unreachable.
-        let awaits_update = status == ClientStatus::Unknown
+        let awaits_client_update = status == ClientStatus::Unknown
             && matches!(node_status, Some(NodeStatus::Ready | NodeStatus::Initializing));
         let should_migrate =
             allocation.desired_transition.migrate == Some(true) && !allocation.desired_status.is_terminal();
-        if should_migrate && !awaits_update {
+        if should_migrate && !awaits_client_update {
             return &mut self.migrate;
         }
         match node_status {

@@ -29,7 +29,7 @@ pub mod text {
 }
 
 /// A group's update strategy, if it requires a deployment.
-pub fn strategy(group: &TaskGroup) -> Option<&UpdateStrategy> {
+pub fn update_strategy(group: &TaskGroup) -> Option<&UpdateStrategy> {
     group.update.as_ref().filter(|update| update.max_parallel > 0)
 }
 
@@ -107,20 +107,20 @@ pub fn blocks_progress(cx: &ReconcileContext<'_>) -> bool {
 
 /// How many more allocations may be replaced now. Each of the deployment's allocations in `others` whose health is
 /// undecided lowers the limit by one, and an unhealthy one lowers it to zero.
-pub fn update_budget<'a>(
+pub fn remaining_parallel_updates<'a>(
     deployment: &Deployment,
     others: impl Iterator<Item = &'a Arc<Allocation>>,
     max_parallel: usize,
 ) -> usize {
-    let mut budget = max_parallel;
+    let mut remaining = max_parallel;
     for other in others.filter(|other| other.deployment_id == deployment.id && !is_replaced(other)) {
         match other.deployment_status.as_ref().and_then(|status| status.healthy) {
             Some(false) => return 0,
             Some(true) => {}
-            None => budget = budget.saturating_sub(1),
+            None => remaining = remaining.saturating_sub(1),
         }
     }
-    budget
+    remaining
 }
 
 /// Whether an allocation was never healthy and its deployment has failed. Such an allocation is not rescheduled.

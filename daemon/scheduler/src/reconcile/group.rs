@@ -10,11 +10,11 @@ use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeSt
 
 use crate::reconcile::canary::{self, Baseline, Roles, is_canary};
 use crate::reconcile::classify::{
-    Classes, awaits_successor, blocks_update, has_completed, has_successor, is_healthy, is_replaced, is_serving,
-    is_terminal, is_unreachable,
+    AllocationsByClass, awaits_successor, blocks_update, has_completed, has_successor, is_healthy, is_replaced,
+    is_serving, is_terminal, is_unreachable,
 };
-use crate::reconcile::deployment::{self, strategy};
-use crate::reconcile::names::{NameIndexes, index_of};
+use crate::reconcile::deployment::{self, update_strategy};
+use crate::reconcile::names::{NameIndexes, allocation_index};
 use crate::reconcile::reschedule;
 use crate::reconcile::{
     AllocationChange, AllocationSet, FollowUp, FollowUpKind, GroupResult, PendingPlacement, ReconcileContext, Update,
@@ -42,8 +42,8 @@ pub fn reconcile(
 
 fn stop_all(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>, result: &mut GroupResult) {
     let initial_changes = result.changes.len();
-    let classes = Classes::new(cx, allocations.into_iter());
-    let Classes { untainted, migrate, lost, disconnecting, reconnecting } = classes;
+    let classes = AllocationsByClass::new(cx, allocations.into_iter());
+    let AllocationsByClass { untainted, migrate, lost, disconnecting, reconnecting } = classes;
     for allocation in lost.values() {
         result.stop(allocation, reason::LOST, Some(ClientStatus::Lost));
     }
@@ -52,7 +52,7 @@ fn stop_all(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>, result
             result.stop(allocation, reason::NOT_NEEDED, None);
         }
     }
-    result.desired.stop += (result.changes.len() - initial_changes) as u64;
+    result.desired_updates.stop += (result.changes.len() - initial_changes) as u64;
 }
 
 struct Reconciler<'a, 'b> {
@@ -90,7 +90,7 @@ impl Partition {
 }
 
 impl Reconciler<'_, '_> {
-    fn count(&self) -> usize {
+    fn desired_count(&self) -> usize {
         usize::try_from(self.group.count).unwrap_or(0)
     }
 
@@ -100,7 +100,7 @@ impl Reconciler<'_, '_> {
             // A batch allocation that finished under an older version does not count for this one.
             self.cx.batch && !self.cx.is_current(allocation) && is_terminal(allocation)
         });
-        self.result.desired.ignore += old.len() as u64;
+        self.result.desired_updates.ignore += old.len() as u64;
         let Roles { canaries, abandoned, regular } = Roles::new(self.cx, allocations);
         self.stop_abandoned(abandoned);
         let baseline = Baseline::from_allocations(self.cx, &regular);
@@ -122,8 +122,8 @@ impl Reconciler<'_, '_> {
         let can_progress = !deployment::blocks_progress(self.cx) && !canarying;
         let mut update_budget =
             self.remaining_update_budget(&partitioned.untainted, &destructive, &partitioned.migrate, canarying);
-        let mut placements = self.missing_placements(&partitioned, self.count(), |missing| {
-            name_indexes.take_next(missing, self.count() as u64)
+        let mut placements = self.missing_placements(&partitioned, self.desired_count(), |missing| {
+            name_indexes.take_next(missing, self.desired_count() as u64)
         });
         let Partition { untainted, migrate, rescheduled, .. } = partitioned;
         for placement in placements.iter_mut().filter(|placement| placement.previous.is_none()) {
@@ -133,21 +133,21 @@ impl Reconciler<'_, '_> {
         // The deployment does not wait for a disconnected allocation that has a replacement.
         let replaced_in_place = self.result.in_place.iter().filter(|allocation| is_replaced(allocation)).count();
         let remaining = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
-        self.result.desired.reschedule_now = rescheduled.now.len() as u64;
-        self.result.desired.reschedule_later = rescheduled.later.len() as u64;
-        update_budget = self.take_placements(placements, &rescheduled.now, can_progress, update_budget);
+        self.result.desired_updates.reschedule_now = rescheduled.now.len() as u64;
+        self.result.desired_updates.reschedule_later = rescheduled.later.len() as u64;
+        update_budget = self.accept_placements(placements, &rescheduled.now, can_progress, update_budget);
         let mut update_order: Vec<_> = destructive.values().cloned().collect();
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
         update_order.sort_by_cached_key(|allocation| {
-            (is_serving(allocation), is_unreachable(self.cx, allocation), index_of(allocation))
+            (is_serving(allocation), is_unreachable(self.cx, allocation), allocation_index(allocation))
         });
         let update_now = if can_progress { update_budget.min(update_order.len()) } else { 0 };
-        self.result.desired.ignore += (update_order.len() - update_now) as u64;
-        self.result.desired.destructive_update += update_now as u64;
+        self.result.desired_updates.ignore += (update_order.len() - update_now) as u64;
+        self.result.desired_updates.destructive_update += update_now as u64;
         for allocation in update_order.into_iter().take(update_now) {
             self.result.destructive.push(PendingPlacement {
-                index: index_of(&allocation),
+                index: allocation_index(&allocation),
                 previous: Some(allocation),
                 reschedule: false,
                 stops_previous: Some(reason::UPDATING),
@@ -156,7 +156,7 @@ impl Reconciler<'_, '_> {
         }
         self.migrate(migrate);
         if canarying {
-            self.result.baseline = baseline.zip(Some(std::mem::take(&mut self.result.place)));
+            self.result.baseline_placements = baseline.zip(Some(std::mem::take(&mut self.result.place)));
             self.place_canaries(canaries, desired_canaries, &destructive);
         }
         self.add_to_deployment(
@@ -171,8 +171,8 @@ impl Reconciler<'_, '_> {
     /// Partitions allocations, and records the consequences of failures and lost nodes.
     fn partition_allocations(&mut self, allocations: Vec<Arc<Allocation>>) -> Partition {
         let waits_for_client_stop = self.waits_for_clients(&allocations);
-        let Classes { untainted, migrate, lost, disconnecting, reconnecting } =
-            Classes::new(self.cx, allocations.into_iter());
+        let AllocationsByClass { untainted, migrate, lost, disconnecting, reconnecting } =
+            AllocationsByClass::new(self.cx, allocations.into_iter());
         let mut rescheduled = Rescheduled::default();
         let mut untainted = self.partition_failed(untainted, false, &mut rescheduled);
         reconnect::reconcile(self.cx, reconnecting, &mut untainted, self.result);
@@ -188,20 +188,20 @@ impl Reconciler<'_, '_> {
     /// replacements are canaries.
     fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, desired: usize, destructive: &AllocationSet) {
         let partitioned = self.partition_allocations(canaries);
-        self.result.desired.ignore += partitioned.untainted.len() as u64;
+        self.result.desired_updates.ignore += partitioned.untainted.len() as u64;
         let placements = self.missing_placements(&partitioned, desired, |missing| {
             canary::pick_indexes(destructive, partitioned.name_indexes().into(), missing)
         });
         if !deployment::blocks_progress(self.cx) {
-            self.result.desired.canary += placements.len() as u64;
-            self.result.desired.stop +=
+            self.result.desired_updates.canary += placements.len() as u64;
+            self.result.desired_updates.stop +=
                 placements.iter().filter(|pending| pending.stops_previous.is_some()).count() as u64;
             self.result
                 .place
                 .extend(placements.into_iter().map(|pending| PendingPlacement { canary: true, ..pending }));
             self.migrate(partitioned.migrate);
         } else {
-            self.result.desired.stop += partitioned.migrate.len() as u64;
+            self.result.desired_updates.stop += partitioned.migrate.len() as u64;
             partitioned.migrate.values().for_each(|allocation| self.result.stop(allocation, reason::MIGRATING, None));
         }
     }
@@ -221,7 +221,7 @@ impl Reconciler<'_, '_> {
         for id in canary::superseded(self.cx, &self.group.name, untainted) {
             let Some(allocation) = untainted.remove(&id) else { continue };
             self.result.stop(&allocation, reason::NOT_NEEDED, None);
-            self.result.desired.stop += 1;
+            self.result.desired_updates.stop += 1;
         }
     }
 
@@ -271,7 +271,7 @@ impl Reconciler<'_, '_> {
             |allocation: &&Arc<Allocation>| self.cx.job.is_some_and(|job| awaits_successor(job, allocation));
         let mut unreplaced: Vec<_> = allocations.iter().filter(is_unreplaced).collect();
         unreplaced.sort_by_key(|allocation| allocation.create_index);
-        unreplaced.into_iter().map(|allocation| (index_of(allocation), allocation.clone())).collect()
+        unreplaced.into_iter().map(|allocation| (allocation_index(allocation), allocation.clone())).collect()
     }
 
     /// Moves failed allocations into `rescheduled`, as due now or later, and returns the rest.
@@ -295,7 +295,7 @@ impl Reconciler<'_, '_> {
                         continue;
                     }
                     Disposition::Ignored => continue,
-                    Disposition::Failed => {}
+                    Disposition::RescheduleCandidate => {}
                 }
             }
             match self.reschedule_time(&allocation, disconnecting) {
@@ -331,31 +331,31 @@ impl Reconciler<'_, '_> {
         if self.cx.batch {
             return match (allocation.desired_status, allocation.client_status) {
                 (DesiredStatus::Stop | DesiredStatus::Evict, _) if has_completed(allocation) => Disposition::Counted,
-                (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::Failed,
+                (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::RescheduleCandidate,
                 (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Ignored,
-                (DesiredStatus::Run, ClientStatus::Failed) => Disposition::Failed,
+                (DesiredStatus::Run, ClientStatus::Failed) => Disposition::RescheduleCandidate,
                 (DesiredStatus::Run, ClientStatus::Lost) => Disposition::Ignored,
                 (DesiredStatus::Run, ClientStatus::Complete) if !has_completed(allocation) => Disposition::Ignored,
                 (DesiredStatus::Run, _) => Disposition::Counted,
             };
         }
         match (allocation.desired_status, allocation.client_status) {
-            (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::Failed,
+            (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::RescheduleCandidate,
             (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Ignored,
             (DesiredStatus::Run, ClientStatus::Complete | ClientStatus::Lost) => Disposition::Ignored,
-            (DesiredStatus::Run, _) => Disposition::Failed,
+            (DesiredStatus::Run, _) => Disposition::RescheduleCandidate,
         }
     }
 
     /// Whether a failed or disconnecting allocation is due now, and its due time. `None` if it is not rescheduled.
     fn reschedule_time(&self, allocation: &Allocation, disconnecting: bool) -> Option<(bool, Time)> {
         let transition = &allocation.desired_transition;
-        let marked = [transition.reschedule, transition.force_reschedule].contains(&Some(true));
+        let is_marked_for_reschedule = [transition.reschedule, transition.force_reschedule].contains(&Some(true));
         // A deployment controls its allocations until they are healthy, and marks those that may be rescheduled.
         let awaits_health = self.cx.deployment.is_some_and(|deployment| {
             allocation.deployment_id == deployment.id && deployment.status.is_active() && !is_healthy(allocation)
         });
-        if awaits_health && !marked && !disconnecting {
+        if awaits_health && !is_marked_for_reschedule && !disconnecting {
             return None;
         }
         let now = self.cx.now;
@@ -383,7 +383,7 @@ impl Reconciler<'_, '_> {
         untainted: &mut AllocationSet,
         rescheduled: &mut Rescheduled,
     ) {
-        self.result.desired.disconnect += disconnecting.len() as u64;
+        self.result.desired_updates.disconnect += disconnecting.len() as u64;
         for allocation in disconnecting.values() {
             let followup = match self.cx.disconnect_rules(allocation).lost_after {
                 Some(lost_after) => self.schedule_follow_up(self.cx.now.plus(lost_after), FollowUpKind::Disconnect),
@@ -446,7 +446,7 @@ impl Reconciler<'_, '_> {
                 followup,
             });
         }
-        self.result.desired.stop += lost.len() as u64;
+        self.result.desired_updates.stop += lost.len() as u64;
         stopped_at.is_some()
     }
 
@@ -462,8 +462,8 @@ impl Reconciler<'_, '_> {
     ) {
         let counted =
             untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
-        let mut surplus = counted.saturating_sub(self.count());
-        if self.count() == 0 {
+        let mut surplus = counted.saturating_sub(self.desired_count());
+        if self.desired_count() == 0 {
             surplus = untainted.len() + migrate.len() + due.len();
         }
         if surplus == 0 {
@@ -475,8 +475,8 @@ impl Reconciler<'_, '_> {
         // First stop the replacement of a reconnected allocation. Otherwise its index would be duplicated and another
         // one missing.
         let running = untainted.values().filter(|candidate| !is_terminal(candidate) && !is_replaced(candidate));
-        let running_indexes: BTreeSet<_> = running.map(|candidate| index_of(candidate)).collect();
-        let is_duplicate = |candidate: &Allocation| running_indexes.contains(&index_of(candidate));
+        let running_indexes: BTreeSet<_> = running.map(|candidate| allocation_index(candidate)).collect();
+        let is_duplicate = |candidate: &Allocation| running_indexes.contains(&allocation_index(candidate));
         for set in [&mut *due, &mut *migrate] {
             surplus -= self.stop_matching(set, name_indexes, surplus, is_duplicate);
         }
@@ -488,13 +488,14 @@ impl Reconciler<'_, '_> {
         }
         surplus -= self.stop_matching(due, name_indexes, surplus, |_| true);
         let highest = NameIndexes::new(migrate.values()).take_highest(surplus);
-        surplus -=
-            self.stop_matching(migrate, name_indexes, surplus, |allocation| highest.contains(&index_of(allocation)));
+        surplus -= self.stop_matching(migrate, name_indexes, surplus, |allocation| {
+            highest.contains(&allocation_index(allocation))
+        });
         // Failed allocations that await rescheduling count too, and are dropped before any running one.
         let mut stoppable: AllocationSet = untainted
             .iter()
             .filter(|(_, candidate)| !is_terminal(candidate) || is_failed(candidate))
-            .filter(|(_, candidate)| self.count() == 0 || !is_replaced(candidate))
+            .filter(|(_, candidate)| self.desired_count() == 0 || !is_replaced(candidate))
             .map(|(id, candidate)| (*id, candidate.clone()))
             .collect();
         let stoppable_ids: BTreeSet<_> = stoppable.keys().copied().collect();
@@ -504,8 +505,9 @@ impl Reconciler<'_, '_> {
         let is_disconnected = |candidate: &Allocation| candidate.client_status == ClientStatus::Unknown && !is_batch;
         surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, is_disconnected);
         let highest = NameIndexes::new(untainted.values()).take_highest(surplus);
-        surplus -= self
-            .stop_matching(&mut stoppable, name_indexes, surplus, |allocation| highest.contains(&index_of(allocation)));
+        surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, |allocation| {
+            highest.contains(&allocation_index(allocation))
+        });
         // Names can be duplicated, in which case any allocation is stopped.
         self.stop_matching(&mut stoppable, name_indexes, surplus, |_| true);
         for id in stoppable_ids.iter().filter(|id| !stoppable.contains_key(id)) {
@@ -526,7 +528,7 @@ impl Reconciler<'_, '_> {
         let should_stop = |allocation: &Allocation| {
             let has_finished =
                 allocation.client_status.is_terminal() && allocation.client_status != ClientStatus::Failed;
-            highest.contains(&index_of(allocation))
+            highest.contains(&allocation_index(allocation))
                 && !has_finished
                 && !allocation.desired_status.is_terminal()
                 && !is_replaced(allocation)
@@ -546,14 +548,14 @@ impl Reconciler<'_, '_> {
         predicate: impl Fn(&Allocation) -> bool,
     ) -> usize {
         let mut selected: Vec<_> = set.values().filter(|allocation| predicate(allocation)).cloned().collect();
-        selected.sort_by_key(|allocation| std::cmp::Reverse(index_of(allocation)));
+        selected.sort_by_key(|allocation| std::cmp::Reverse(allocation_index(allocation)));
         selected.truncate(limit);
         for allocation in &selected {
             set.remove(&allocation.id);
-            name_indexes.free(index_of(allocation));
+            name_indexes.free(allocation_index(allocation));
             self.result.stop(allocation, reason::NOT_NEEDED, None);
         }
-        self.result.desired.stop += selected.len() as u64;
+        self.result.desired_updates.stop += selected.len() as u64;
         selected.len()
     }
 
@@ -562,13 +564,13 @@ impl Reconciler<'_, '_> {
         let mut destructive = AllocationSet::new();
         for (id, allocation) in untainted {
             match (self.decide_update)(allocation) {
-                Update::Ignore => self.result.desired.ignore += 1,
+                Update::Ignore => self.result.desired_updates.ignore += 1,
                 Update::InPlace => {
-                    self.result.desired.in_place_update += 1;
+                    self.result.desired_updates.in_place_update += 1;
                     self.result.in_place.push(allocation.clone());
                 }
                 // Its replacement is updated instead. This one is stopped if it reconnects.
-                Update::Destructive if is_replaced(allocation) => self.result.desired.ignore += 1,
+                Update::Destructive if is_replaced(allocation) => self.result.desired_updates.ignore += 1,
                 Update::Destructive => {
                     destructive.insert(*id, allocation.clone());
                 }
@@ -587,7 +589,9 @@ impl Reconciler<'_, '_> {
         migrate: &AllocationSet,
         canarying: bool,
     ) -> usize {
-        let Some(update) = strategy(self.group).filter(|_| !destructive.is_empty()) else { return self.count() };
+        let Some(update) = update_strategy(self.group).filter(|_| !destructive.is_empty()) else {
+            return self.desired_count();
+        };
         let starting = self.result.in_place.iter().filter(|allocation| !is_serving(allocation)).count();
         // A failed allocation that is no newer than those to replace is not part of the update, and its reschedule
         // delay may be long.
@@ -618,7 +622,7 @@ impl Reconciler<'_, '_> {
         if deployment::blocks_progress(self.cx) || canarying {
             return 0;
         }
-        deployment::update_budget(deployment, untainted.values(), update_budget)
+        deployment::remaining_parallel_updates(deployment, untainted.values(), update_budget)
     }
 
     /// The missing allocations, in placement order.
@@ -636,7 +640,7 @@ impl Reconciler<'_, '_> {
         let mut placements: Vec<PendingPlacement> = sorted_by_index(due)
             .into_iter()
             .map(|allocation| PendingPlacement {
-                index: index_of(&allocation),
+                index: allocation_index(&allocation),
                 reschedule: true,
                 stops_previous: (!needs_no_stop(&allocation)).then_some(reason::RESCHEDULED),
                 canary: is_canary(&allocation),
@@ -651,7 +655,7 @@ impl Reconciler<'_, '_> {
             }
             existing += 1;
             placements.push(PendingPlacement {
-                index: index_of(&allocation),
+                index: allocation_index(&allocation),
                 reschedule: false,
                 stops_previous: None,
                 canary: is_canary(&allocation),
@@ -671,14 +675,14 @@ impl Reconciler<'_, '_> {
     }
 
     /// Accepts the placements that the deployment allows, and returns the remaining limit for updates.
-    fn take_placements(
+    fn accept_placements(
         &mut self,
         placements: Vec<PendingPlacement>,
         due: &AllocationSet,
         can_progress: bool,
         update_budget: usize,
     ) -> usize {
-        let desired = &mut self.result.desired;
+        let desired = &mut self.result.desired_updates;
         if can_progress {
             desired.place += placements.len() as u64;
             let failed = due.values().filter(|allocation| allocation.client_status == ClientStatus::Failed).count();
@@ -705,14 +709,14 @@ impl Reconciler<'_, '_> {
     }
 
     fn migrate(&mut self, migrate: AllocationSet) {
-        self.result.desired.migrate += migrate.len() as u64;
+        self.result.desired_updates.migrate += migrate.len() as u64;
         for allocation in sorted_by_index(&migrate) {
             self.result.stop(&allocation, reason::MIGRATING, None);
             if allocation.desired_transition.migrate_disable_placement == Some(true) {
                 continue;
             }
             self.result.place.push(PendingPlacement {
-                index: index_of(&allocation),
+                index: allocation_index(&allocation),
                 reschedule: false,
                 stops_previous: None,
                 canary: is_canary(&allocation),
@@ -726,8 +730,8 @@ impl Reconciler<'_, '_> {
         if self.cx.batch || has_current_version && !has_updates || total == 0 {
             return;
         }
-        let Some(update) = strategy(self.group) else { return };
-        if !self.cx.was_deployed(&self.group.name) {
+        let Some(update) = update_strategy(self.group) else { return };
+        if !self.cx.version_had_deployment(&self.group.name) {
             self.result.deployment = Some(deployment::state_for(update, total as i64, canaries as i64));
         }
     }
@@ -740,7 +744,7 @@ enum Disposition {
     /// It does not count.
     Ignored,
     /// It may need rescheduling.
-    Failed,
+    RescheduleCandidate,
 }
 
 /// A disconnecting allocation continues as unknown. Only a failed one is stopped when it is replaced.
@@ -750,6 +754,6 @@ fn needs_no_stop(allocation: &Allocation) -> bool {
 
 fn sorted_by_index(set: &AllocationSet) -> Vec<Arc<Allocation>> {
     let mut sorted: Vec<_> = set.values().cloned().collect();
-    sorted.sort_by_key(|allocation| (index_of(allocation), allocation.id));
+    sorted.sort_by_key(|allocation| (allocation_index(allocation), allocation.id));
     sorted
 }

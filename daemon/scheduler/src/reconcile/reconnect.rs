@@ -40,13 +40,13 @@ pub fn reconcile(
     untainted: &mut AllocationSet,
     result: &mut GroupResult,
 ) {
-    result.desired.reconnect += reconnecting.len() as u64;
+    result.desired_updates.reconnect += reconnecting.len() as u64;
     // A replacement's node may have disconnected too, so each allocation is compared with its successors.
     let mut newest_first: Vec<_> = reconnecting.into_iter().collect();
     newest_first.sort_by_key(|(_, original)| std::cmp::Reverse(original.create_index));
     for (id, original) in newest_first {
         if original.client_status == ClientStatus::Failed {
-            result.desired.stop += 1;
+            result.desired_updates.stop += 1;
             result.stop(&original, reason::RESCHEDULED, None);
             continue;
         }
@@ -59,7 +59,7 @@ pub fn reconcile(
             || original.desired_status != DesiredStatus::Run
             || [transition.migrate, transition.reschedule, transition.force_reschedule].contains(&Some(true));
         if must_stop {
-            result.desired.stop += 1;
+            result.desired_updates.stop += 1;
             result.stop(&original, reason::NOT_NEEDED, None);
             continue;
         }
@@ -78,12 +78,12 @@ pub fn reconcile(
                 || replacement_wins(job.as_deref(), &original, replacement)
         });
         if original_loses {
-            result.desired.stop += 1;
+            result.desired_updates.stop += 1;
             result.stop(&original, reason::NOT_NEEDED, None);
             continue;
         }
         for replacement in &replacements {
-            result.desired.stop += 1;
+            result.desired_updates.stop += 1;
             result.stop(replacement, reason::RECONNECTED, None);
             untainted.remove(&replacement.id);
         }
@@ -111,11 +111,12 @@ fn is_outdated(cx: &ReconcileContext<'_>, original: &Allocation) -> bool {
 fn is_next_to_update(cx: &ReconcileContext<'_>, original: &Allocation, untainted: &AllocationSet) -> bool {
     let Some(current) = cx.deployment.filter(|_| !deployment::blocks_progress(cx)) else { return false };
     let group = cx.job.and_then(|job| job.group(&original.task_group));
-    let max_parallel = group.and_then(deployment::strategy).map_or(0, |update| update.max_parallel);
+    let max_parallel = group.and_then(deployment::update_strategy).map_or(0, |update| update.max_parallel);
     let others: Vec<_> = untainted.values().filter(|other| other.name != original.name).collect();
     // The update replaces broken allocations first.
     let broken = others.iter().filter(|other| !cx.is_current(other) && !is_serving(other)).count();
-    deployment::update_budget(current, others.into_iter(), usize::try_from(max_parallel).unwrap_or(0)) > broken
+    deployment::remaining_parallel_updates(current, others.into_iter(), usize::try_from(max_parallel).unwrap_or(0))
+        > broken
 }
 
 fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allocation) -> bool {
@@ -139,13 +140,14 @@ fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allo
         },
         _ => {
             let is_running = |allocation: &Allocation| allocation.client_status == ClientStatus::Running;
-            best_score(replacement) > best_score(original) && (is_running(replacement) || !is_running(original))
+            placement_score(replacement) > placement_score(original)
+                && (is_running(replacement) || !is_running(original))
         }
     }
 }
 
 /// The score with which an allocation was placed.
-fn best_score(allocation: &Allocation) -> f64 {
+fn placement_score(allocation: &Allocation) -> f64 {
     let scores = allocation.metrics.as_ref().map_or(&[][..], |metrics| &metrics.score_meta_data);
     let own_node_score = scores.iter().find(|score| score.node_id == allocation.node_id);
     own_node_score.or_else(|| scores.first()).map_or(0.0, |score| score.norm_score)

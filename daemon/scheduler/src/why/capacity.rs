@@ -10,12 +10,12 @@ use nomadd_state::State;
 use super::{Explanation, explain_unplaced_with_capacity};
 use crate::ask::Ask;
 use crate::fleet::Fleet;
-use crate::offer::{amount_on, usable_cores};
+use crate::offer::{amount_on_node, usable_cores};
 use crate::rank::binpack::ResourceAmount;
 
 /// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
 pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
-    let Some(requested) = nodes.first().map(|node| amount_on(ask, node)) else { return };
+    let Some(requested) = nodes.first().map(|node| amount_on_node(ask, node)) else { return };
     for ((dimension, requested, unit), most_free) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
         if let Some((max_free, node)) = most_free.filter(|(max_free, _)| *max_free < requested) {
             explanation.reasons.push(format!(
@@ -58,13 +58,13 @@ pub(super) fn explain_resources(
     let (mut fitting, mut out_of_cores) = (Vec::new(), 0);
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
-        match row.exhausted_dimension(amount_on(ask, node)) {
+        match row.exhausted_dimension(amount_on_node(ask, node)) {
             Some(dimension) => *exhausted.entry(dimension).or_default() += 1,
             None if free_core_count(state, node) < ask.cores => out_of_cores += 1,
             None => fitting.push(*node),
         }
     }
-    let requested = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
+    let requested = nodes.first().map(|node| amount_on_node(ask, node)).unwrap_or_default();
     for ((dimension, requested, unit), most_free) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
         let (Some(count), Some((max_free, node))) = (exhausted.get(dimension), most_free) else { continue };
         explanation.reasons.push(format!(

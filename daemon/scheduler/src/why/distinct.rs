@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nomadd_model::{Allocation, Node};
 use nomadd_state::State;
 
-use crate::ask::{Ask, Scope};
+use crate::ask::{Ask, ConstraintScope};
 use crate::feasible::distinct::PropertyCounts;
 use crate::placer::is_live;
 
@@ -18,7 +18,7 @@ pub(super) fn rule_out(state: &State, ask: &Ask<'_>, nodes: &mut Vec<&Node>) -> 
     let (mut hosts, mut properties) = (BTreeSet::new(), PropertyCounts::new(ask));
     for other in counted_allocations(state, ask) {
         let same_group = other.task_group == ask.group.name;
-        if ask.distinct_hosts == Some(Scope::Job) || ask.distinct_hosts.is_some() && same_group {
+        if ask.distinct_hosts == Some(ConstraintScope::Job) || ask.distinct_hosts.is_some() && same_group {
             hosts.insert(other.node_id);
         }
         if let Some(node) = state.node(other.node_id) {

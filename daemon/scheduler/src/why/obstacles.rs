@@ -11,7 +11,7 @@ use crate::{feasible, fleet};
 const CNI_PLUGINS: &str = "plugins.cni.version.";
 
 /// How many nodes a suggestion names.
-const MAX_NAMED: usize = 10;
+const MAX_NODES_NAMED: usize = 10;
 
 /// A phrase about the affected nodes ("lack driver exec"), and a remedy, which may be empty.
 pub(super) type Obstacle = (String, String);
@@ -29,7 +29,7 @@ pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
         let help = "make nodes eligible with `nomadctl node eligibility -enable NODE`".to_owned();
         return Err(("are ineligible for new allocations".to_owned(), help));
     }
-    if feasible::is_in_scope(job, node) {
+    if feasible::is_in_pool_and_datacenters(job, node) {
         return Ok(());
     }
     let in_datacenter =
@@ -103,11 +103,11 @@ pub(super) fn upgrade_advice(ask: &Ask<'_>, nodes: &[&Node]) -> Option<String> {
     let outdated = nodes.iter().filter(|node| !feasible::missing_features(ask, node).is_empty());
     let mut names: Vec<&str> = outdated.map(|node| node.name.as_str()).collect();
     names.sort_unstable();
-    let suffix = match names.len().saturating_sub(MAX_NAMED) {
+    let suffix = match names.len().saturating_sub(MAX_NODES_NAMED) {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    names.truncate(MAX_NAMED);
+    names.truncate(MAX_NODES_NAMED);
     (!names.is_empty()).then(|| format!("upgrade nomadd on {}{suffix}", names.join(", ")))
 }
 

@@ -11,7 +11,7 @@ use crate::feasible::volumes::{PlannedVolumes, VolumeNeeds, VolumeObstacle, plug
 use crate::placer::is_live;
 
 /// How many unplaced allocations with per-allocation volumes are examined.
-const MAX_EXAMINED: usize = 8;
+const MAX_ALLOCATIONS_EXAMINED: usize = 8;
 
 /// A reason and a remedy, which may be empty.
 pub(super) enum Finding {
@@ -43,7 +43,7 @@ impl<'a> UnplacedVolumes<'a> {
         }
         let count = if job.kind.is_system() { 1 } else { u64::try_from(group.count).unwrap_or(0) };
         let indexes = (0..count).filter(|index| job.kind.is_system() || !placed.contains(index));
-        let examined = if ask.has_volume_per_allocation() { MAX_EXAMINED } else { 1 };
+        let examined = if ask.has_volume_per_allocation() { MAX_ALLOCATIONS_EXAMINED } else { 1 };
         let needs = indexes.take(examined).map(|index| VolumeNeeds::new(state, ask, index, &planned)).collect();
         Self { needs, planned }
     }

@@ -10,20 +10,22 @@ use nomadd_state::{Command, DeploymentPromote, Response};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::fixture::{Fixture, job, modified, versioned};
+use crate::fixture::{Fixture, job, modified, with_version_marker};
 
-fn web(count: i64, canary: i64, version: &str) -> Job {
-    modified(versioned(job("web", count), version), |job| job.task_groups[0].update.as_mut().unwrap().canary = canary)
+fn web_job(count: i64, canary: i64, version: &str) -> Job {
+    modified(with_version_marker(job("web", count), version), |job| {
+        job.task_groups[0].update.as_mut().unwrap().canary = canary
+    })
 }
 
 /// A healthy first version on four nodes, and the canaries of a second one.
 fn cluster_with_canaries(count: i64, canary: i64) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.add_nodes(4, |_, _| {});
-    fixture.register_and_evaluate(web(count, canary, "a"));
+    fixture.register_and_evaluate(web_job(count, canary, "a"));
     assert_eq!(deployment(&fixture).task_groups["g"].desired_canaries, 0, "a first version has no canaries");
     run_until_stable(&mut fixture);
-    fixture.register_and_evaluate(web(count, canary, "b"));
+    fixture.register_and_evaluate(web_job(count, canary, "b"));
     fixture
 }
 
@@ -88,9 +90,9 @@ fn canaries_run_alongside_the_old_version_until_promoted() {
 fn in_place_update_or_scaling_creates_no_canaries() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(web(2, 1, "a"));
+    fixture.register_and_evaluate(web_job(2, 1, "a"));
     run_until_stable(&mut fixture);
-    fixture.register_and_evaluate(web(3, 1, "a"));
+    fixture.register_and_evaluate(web_job(3, 1, "a"));
     assert_eq!(describe_live(&fixture), "0v1 1v1 2v1");
 }
 
@@ -98,12 +100,12 @@ fn in_place_update_or_scaling_creates_no_canaries() {
 fn revert_that_replaces_only_failed_allocations_creates_no_canaries() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(web(2, 1, "a"));
+    fixture.register_and_evaluate(web_job(2, 1, "a"));
     run_until_stable(&mut fixture);
-    fixture.register_and_evaluate(web(2, 0, "broken"));
+    fixture.register_and_evaluate(web_job(2, 0, "broken"));
     let broken = fixture.live_allocations("web").into_iter().find(|alloc| alloc.job_version == 1).unwrap();
     fixture.set_client_status(broken.id, ClientStatus::Failed);
-    fixture.register_and_evaluate(web(2, 1, "a"));
+    fixture.register_and_evaluate(web_job(2, 1, "a"));
     run_until_stable(&mut fixture);
     assert_eq!(
         (describe_live(&fixture).as_str(), deployment(&fixture).status),
@@ -132,7 +134,7 @@ fn placements_use_the_old_version_until_promotion() {
     let replacement = fixture.state.allocation(fixture.state.allocation(old.id).unwrap().next_allocation).unwrap();
     assert_eq!(replacement.deployment_id, old.deployment_id);
 
-    fixture.register_and_evaluate(web(3, 1, "c"));
+    fixture.register_and_evaluate(web_job(3, 1, "c"));
     assert_eq!(describe_live(&fixture), "0v0 0v2* 1v0 2v0", "the newer version has stopped the first canary");
     run_until_stable(&mut fixture);
     promote(&mut fixture);
@@ -176,7 +178,7 @@ fn failed_deployment_stops_its_canaries_and_paused_one_places_none() {
 fn the_canaries_of_a_system_job_replace_a_percentage_of_its_allocations() {
     for (percent, max_parallel, expected) in [(30, 4, 2), (100, 3, 3), (1, 4, 1)] {
         let system = |version| {
-            modified(web(1, percent, version), |job| {
+            modified(web_job(1, percent, version), |job| {
                 job.kind = JobType::System;
                 job.task_groups[0].update.as_mut().unwrap().max_parallel = max_parallel;
             })
@@ -208,13 +210,13 @@ fn apply_random_event(fixture: &mut Fixture, kind: u8, pick: usize, count: &mut 
     match (kind, alloc) {
         (0, _) => {
             *version += 1;
-            fixture.register(web(*count, 1 + pick as i64 % 3, &version.to_string()));
+            fixture.register(web_job(*count, 1 + pick as i64 % 3, &version.to_string()));
         }
         (1, _) => {
             *count = 1 + pick as i64 % 4;
-            fixture.register(web(*count, 1, &version.to_string()));
+            fixture.register(web_job(*count, 1, &version.to_string()));
         }
-        (2, _) => drop(fixture.register(web(*count, 2, &version.saturating_sub(1).to_string()))),
+        (2, _) => drop(fixture.register(web_job(*count, 2, &version.saturating_sub(1).to_string()))),
         (3, Some(alloc)) => fixture.set_client_status(alloc.id, ClientStatus::Failed),
         (4, Some(alloc)) => {
             fixture.set_node_status(alloc.node_id, NodeStatus::Down);
@@ -247,7 +249,7 @@ proptest! {
             fixture.allocations("web").iter().filter(|alloc| alloc.desired_status.is_terminal()).for_each(|alloc| fixture.report_killed(alloc.id));
         }
         fixture.evaluate("web");
-        fixture.register_and_evaluate(web(count, 1, "last"));
+        fixture.register_and_evaluate(web_job(count, 1, "last"));
         run_until_stable(&mut fixture);
         promote(&mut fixture);
         run_until_stable(&mut fixture);

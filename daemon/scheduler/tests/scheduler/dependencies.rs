@@ -9,7 +9,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, JobDelete, JobDeletion, JobRegister, NamespacedKey, snapshot};
 
-use crate::fixture::{Fixture, job, modified, versioned};
+use crate::fixture::{Fixture, job, modified, with_version_marker};
 
 fn dependency_list(name: &str, condition: DependencyCondition) -> Vec<Dependency> {
     vec![Dependency { name: name.into(), condition }]
@@ -19,7 +19,7 @@ fn depending_on(job: Job, name: &str, condition: DependencyCondition) -> Job {
     modified(job, |job| job.depends_on = dependency_list(name, condition))
 }
 
-fn batch(id: &str) -> Job {
+fn batch_job(id: &str) -> Job {
     modified(job(id, 1), |job| {
         job.kind = JobType::Batch;
         job.task_groups[0].reschedule_policy = None;
@@ -28,7 +28,7 @@ fn batch(id: &str) -> Job {
 
 /// The batch job `etl`, whose groups each wait for the one before.
 fn pipeline(steps: &[&str]) -> Job {
-    modified(batch("etl"), |job| {
+    modified(batch_job("etl"), |job| {
         let template = job.task_groups.remove(0);
         for (index, name) in steps.iter().enumerate() {
             let depends_on =
@@ -89,7 +89,7 @@ fn job_is_unblocked_exactly_when_its_condition_is_met() {
     let why = nomadd_scheduler::why(&fixture.state, fixture.state.job("default", "web").unwrap());
     assert_eq!(why[0].reasons, ["it waits for job \"db\" to be healthy: the job is not registered"]);
 
-    fixture.register_and_evaluate(versioned(job("db", 2), "a"));
+    fixture.register_and_evaluate(with_version_marker(job("db", 2), "a"));
     set_first_status(&mut fixture, "db", ClientStatus::Running);
     assert_eq!(process_unblocked(&mut fixture), 0);
     fixture.mark_all_running("db");
@@ -124,7 +124,7 @@ fn running_allocations_are_neither_stopped_nor_updated_while_a_dependency_is_dow
     let mut fixture = cluster();
     fixture.register_and_evaluate(job("db", 1));
     fixture.mark_all_running("db");
-    let web = |version| depending_on(versioned(job("web", 1), version), "db", Running);
+    let web = |version| depending_on(with_version_marker(job("web", 1), version), "db", Running);
     fixture.register_and_evaluate(web("a"));
     fixture.mark_all_healthy("web");
     fixture.stop("db");
@@ -157,8 +157,8 @@ fn pipeline_runs_steps_in_order_and_is_not_dead_between_them() {
 fn a_permanent_failure_fails_later_steps_and_batch_jobs_while_services_keep_waiting() {
     let mut fixture = cluster();
     fixture.register_and_evaluate(pipeline(&["a", "b", "c"]));
-    fixture.register_and_evaluate(depending_on(batch("report"), "etl", Complete));
-    fixture.register_and_evaluate(depending_on(batch("mail"), "report", Complete));
+    fixture.register_and_evaluate(depending_on(batch_job("report"), "etl", Complete));
+    fixture.register_and_evaluate(depending_on(batch_job("mail"), "report", Complete));
     fixture.register_and_evaluate(depending_on(job("web", 1), "etl", Complete));
     set_first_status(&mut fixture, "etl", ClientStatus::Failed);
     process_unblocked(&mut fixture);
@@ -211,7 +211,7 @@ fn a_cycle_between_jobs_is_rejected_with_its_path() {
 #[test]
 fn completed_job_is_not_garbage_collected_while_another_depends_on_it() {
     let mut fixture = cluster();
-    fixture.register_and_evaluate(batch("migrate"));
+    fixture.register_and_evaluate(batch_job("migrate"));
     fixture.register_and_evaluate(depending_on(job("web", 1), "migrate", Complete));
     set_first_status(&mut fixture, "migrate", ClientStatus::Complete);
     process_unblocked(&mut fixture);
@@ -229,7 +229,7 @@ fn a_periodic_job_is_never_placed_itself() {
     for kind in [JobType::Batch, JobType::SystemBatch] {
         let mut fixture = cluster();
         let outcome =
-            fixture.register_and_evaluate(Job { kind, periodic: Some(PeriodicConfig::default()), ..batch("cron") });
+            fixture.register_and_evaluate(Job { kind, periodic: Some(PeriodicConfig::default()), ..batch_job("cron") });
         assert!(outcome.plan.is_none() && outcome.created.is_empty(), "{outcome:?}");
     }
 }

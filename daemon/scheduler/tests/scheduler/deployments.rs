@@ -5,7 +5,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, EvaluationDelete};
 
-use crate::fixture::{Fixture, disconnecting, job, modified, update_strategy, versioned};
+use crate::fixture::{Fixture, job, job_with_disconnect_block, modified, update_strategy, with_version_marker};
 
 #[test]
 fn a_rolling_update_replaces_max_parallel_at_a_time_as_they_become_healthy() {
@@ -49,7 +49,7 @@ fn a_rolling_update_replaces_max_parallel_at_a_time_as_they_become_healthy() {
 fn a_newer_version_cancels_the_deployment_of_the_older() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    let version = |value: &str| versioned(job("web", 1), value);
+    let version = |value: &str| with_version_marker(job("web", 1), value);
     fixture.register_and_evaluate(version("1"));
     let plan = fixture.register_and_evaluate(version("2")).plan.unwrap();
     assert_eq!(&*plan.deployment_updates[0].description, "Cancelled due to newer version of job");
@@ -101,7 +101,7 @@ fn update_continues_when_a_new_allocation_is_disconnected_and_replaced() {
     let mut fixture = Fixture::new();
     // Each node fits one allocation.
     fixture.add_nodes(4, |_, node| node.node_resources.cpu.cpu_shares = 600);
-    let version = |value: &str| versioned(disconnecting(2, true), value);
+    let version = |value: &str| with_version_marker(job_with_disconnect_block(2, true), value);
     fixture.register_and_evaluate(version("1"));
     fixture.register_and_evaluate(version("2"));
     let of_version = |fixture: &Fixture, version| {
@@ -124,7 +124,7 @@ fn an_update_waits_for_a_disconnected_allocation_that_may_reconnect() {
         let mut fixture = Fixture::new();
         // Each node fits one allocation.
         fixture.add_nodes(4, |_, node| node.node_resources.cpu.cpu_shares = 600);
-        let version = |value: &str| versioned(disconnecting(3, false), value);
+        let version = |value: &str| with_version_marker(job_with_disconnect_block(3, false), value);
         fixture.register_and_evaluate(version("1"));
         fixture.mark_all_healthy("web");
         fixture.evaluate("web");
@@ -166,7 +166,7 @@ fn update_stops_no_allocation_while_a_host_shuts_down() {
     let mut fixture = Fixture::new();
     // Each node fits one allocation.
     fixture.add_nodes(3, |_, node| node.node_resources.cpu.cpu_shares = 600);
-    let version = |value: &str| versioned(job("web", 2), value);
+    let version = |value: &str| with_version_marker(job("web", 2), value);
     fixture.register_and_evaluate(version("1"));
     fixture.mark_all_healthy("web");
     fixture.evaluate("web");
@@ -183,7 +183,7 @@ fn update_stops_no_allocation_while_a_host_shuts_down() {
     let updated = fixture.live_allocations("web")[0].clone();
     fixture.set_health(updated.id, true);
     fixture.set_node_status(updated.node_id, NodeStatus::Initializing);
-    fixture.suspend(updated.id);
+    fixture.report_host_shutdown(updated.id);
     fixture.evaluate("web");
     assert_eq!(desired_status_of(&fixture, second.id), DesiredStatus::Run);
 }
@@ -195,7 +195,7 @@ fn an_update_does_not_wait_for_a_disconnect_without_a_timeout() {
     fixture.add_nodes(3, |_, node| node.node_resources.cpu.cpu_shares = 600);
     let version = |value: &str| {
         let no_timeout = Some(DisconnectStrategy::default());
-        modified(versioned(job("web", 2), value), |job| job.task_groups[0].disconnect = no_timeout)
+        modified(with_version_marker(job("web", 2), value), |job| job.task_groups[0].disconnect = no_timeout)
     };
     fixture.register_and_evaluate(version("1"));
     fixture.mark_all_healthy("web");
@@ -212,7 +212,8 @@ fn an_update_does_not_wait_for_a_disconnect_without_a_timeout() {
 fn a_deployment_does_not_wait_for_a_replaced_disconnected_allocation() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    let web = |count| modified(disconnecting(count, true), |job| job.task_groups[0].update = update_strategy(1));
+    let web =
+        |count| modified(job_with_disconnect_block(count, true), |job| job.task_groups[0].update = update_strategy(1));
     fixture.register_and_evaluate(web(1));
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_health(original.id, true);
@@ -232,7 +233,7 @@ fn a_deployment_does_not_wait_for_a_replaced_disconnected_allocation() {
 fn an_update_replaces_broken_allocations_first() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    let version = |value: &str| versioned(job("web", 2), value);
+    let version = |value: &str| with_version_marker(job("web", 2), value);
     fixture.register_and_evaluate(version("bad"));
     let [healthy_id, failing_id] = [0, 1].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(healthy_id, true);
@@ -279,7 +280,7 @@ fn in_place_change_during_an_update_waits_for_the_replaced_allocation_to_serve()
 fn migrating_allocations_count_against_max_parallel() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
-    let version = |value: &str| versioned(job("web", 2), value);
+    let version = |value: &str| with_version_marker(job("web", 2), value);
     fixture.register_and_evaluate(version("1"));
     fixture.mark_all_healthy("web");
     fixture.evaluate("web");
@@ -298,7 +299,7 @@ fn migrating_allocations_count_against_max_parallel() {
 fn broken_allocations_are_replaced_during_migrations_but_not_after_an_unhealthy_one() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
-    let version = |value: &str| versioned(job("web", 3), value);
+    let version = |value: &str| with_version_marker(job("web", 3), value);
     fixture.register_and_evaluate(version("bad"));
     let [migrating, first, second] = [0, 1, 2].map(|index| fixture.live_allocations("web")[index].id);
     fixture.set_health(first, false);

@@ -6,13 +6,13 @@ use nomadd_model::{
     NodeStatus, Trigger,
 };
 
-use crate::fixture::{Fixture, disconnecting, job, modified, versioned};
+use crate::fixture::{Fixture, job, job_with_disconnect_block, modified, with_version_marker};
 
 #[test]
 fn disconnected_allocation_is_replaced_and_reconnect_stops_the_replacement() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, true));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, true));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -35,7 +35,7 @@ fn disconnected_allocation_is_replaced_and_reconnect_stops_the_replacement() {
 fn an_allocation_that_reports_before_its_node_is_not_stopped() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, true));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, true));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -52,7 +52,7 @@ fn an_allocation_that_reports_before_its_node_is_not_stopped() {
 fn a_disconnected_allocation_is_replaced_as_soon_as_there_is_capacity() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, true));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, true));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -72,7 +72,7 @@ fn a_replaced_disconnected_allocation_releases_its_index() {
     let mut fixture = Fixture::new();
     // Each node fits one allocation.
     fixture.add_nodes(6, |_, node| node.node_resources.cpu.cpu_shares = 600);
-    let web = |count| disconnecting(count, true);
+    let web = |count| job_with_disconnect_block(count, true);
     fixture.register_and_evaluate(web(2));
     fixture.mark_all_running("web");
     let disconnected = fixture.live_allocations("web")[1].clone();
@@ -94,7 +94,7 @@ fn an_allocation_that_fails_after_a_reconnect_is_rescheduled() {
     for replace in [false, true] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(2, |_, _| {});
-        fixture.register_and_evaluate(disconnecting(1, replace));
+        fixture.register_and_evaluate(job_with_disconnect_block(1, replace));
         fixture.mark_all_running("web");
         let original = fixture.live_allocations("web")[0].clone();
         fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -119,7 +119,7 @@ fn a_disconnected_batch_job_completes_each_index_once() {
     for replacement_completed in [false, true] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(3, |_, _| {});
-        fixture.register_and_evaluate(modified(disconnecting(1, true), |job| {
+        fixture.register_and_evaluate(modified(job_with_disconnect_block(1, true), |job| {
             (job.kind, job.task_groups[0].count) = (JobType::Batch, 2);
             // Each node fits one allocation.
             job.task_groups[0].tasks[0].resources.cpu = 3_000;
@@ -165,7 +165,7 @@ fn a_cancelled_shared_follow_up_is_replaced() {
 fn an_original_that_failed_while_disconnected_is_not_revived() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, true));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, true));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -180,7 +180,7 @@ fn an_original_that_failed_while_disconnected_is_not_revived() {
 fn an_unreplaced_allocation_that_failed_while_disconnected_is_rescheduled_with_its_disk() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, false));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, false));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -195,14 +195,14 @@ fn an_unreplaced_allocation_that_failed_while_disconnected_is_rescheduled_with_i
 }
 
 #[test]
-fn an_allocation_suspended_by_shutdown_is_treated_as_disconnected() {
+fn an_allocation_stopped_by_a_host_shutdown_is_treated_as_disconnected() {
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(2, |_, _| {});
-        fixture.register_and_evaluate(disconnecting(1, false));
+        fixture.register_and_evaluate(job_with_disconnect_block(1, false));
         fixture.mark_all_running("web");
         let original = fixture.live_allocations("web")[0].clone();
-        fixture.suspend(original.id);
+        fixture.report_host_shutdown(original.id);
         fixture.set_node_status(original.node_id, status);
         fixture.evaluate("web");
         let live = fixture.live_allocations("web");
@@ -212,7 +212,7 @@ fn an_allocation_suspended_by_shutdown_is_treated_as_disconnected() {
 }
 
 /// A version of the service `db`, which is never replaced while its node is disconnected.
-fn never_replaced(value: &str) -> Job {
+fn never_replaced_job(value: &str) -> Job {
     modified(job("db", 1), |job| {
         job.task_groups[0].disconnect = Some(DisconnectStrategy::default());
         job.task_groups[0].tasks[0].env.insert("V".into(), value.into());
@@ -220,12 +220,12 @@ fn never_replaced(value: &str) -> Job {
 }
 
 #[test]
-fn without_replace_an_early_report_is_marked_unknown_once_per_disconnect() {
+fn without_replace_an_allocation_that_reports_before_its_node_is_marked_unknown_once_per_disconnect() {
     // The node can be `disconnected` because of another job.
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(1, |_, _| {});
-        fixture.register_and_evaluate(never_replaced("1"));
+        fixture.register_and_evaluate(never_replaced_job("1"));
         fixture.mark_all_running("db");
         let original = fixture.live_allocations("db")[0].clone();
         for disconnect in [1, 2] {
@@ -248,12 +248,12 @@ fn without_replace_an_early_report_is_marked_unknown_once_per_disconnect() {
 fn stopped_allocation_without_lost_after_is_lost_immediately_on_a_disconnected_node() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(never_replaced("1"));
+    fixture.register_and_evaluate(never_replaced_job("1"));
     fixture.mark_all_running("db");
     let original = fixture.live_allocations("db")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
     fixture.evaluate("db");
-    fixture.register_and_evaluate(never_replaced("2"));
+    fixture.register_and_evaluate(never_replaced_job("2"));
     assert_eq!(fixture.live_allocations("db")[0].previous_allocation, original.id);
     let status = fixture.state.allocation(original.id).unwrap().client_status;
     assert_eq!(status, ClientStatus::Lost, "its successor waits for a terminal status");
@@ -270,7 +270,7 @@ fn without_replace_no_replacement_is_placed_for_a_down_or_disconnected_node() {
             assert_eq!(live.len(), 1, "{status}");
             live[0].clone()
         };
-        fixture.register_and_evaluate(never_replaced("1"));
+        fixture.register_and_evaluate(never_replaced_job("1"));
         fixture.mark_all_running("db");
         let original = only_allocation(&fixture);
         fixture.set_node_status(original.node_id, status);
@@ -285,7 +285,7 @@ fn without_replace_no_replacement_is_placed_for_a_down_or_disconnected_node() {
         fixture.set_client_status(original.id, ClientStatus::Running);
 
         // The successor waits for the first allocation's disk, and gets it once that has stopped.
-        fixture.register_and_evaluate(never_replaced("2"));
+        fixture.register_and_evaluate(never_replaced_job("2"));
         let successor = only_allocation(&fixture);
         assert_eq!(successor.previous_allocation, original.id);
         fixture.set_node_status(successor.node_id, status);
@@ -303,7 +303,7 @@ fn without_replace_no_replacement_is_placed_for_a_down_or_disconnected_node() {
 fn a_migration_requested_during_a_disconnect_waits_for_the_clients_report() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, false));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, false));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
@@ -324,7 +324,7 @@ fn reconcile_strategy_applies_when_original_and_replacement_both_reconnect() {
     {
         let mut fixture = Fixture::new();
         fixture.add_nodes(2, |_, _| {});
-        fixture.register_and_evaluate(modified(disconnecting(1, true), |job| {
+        fixture.register_and_evaluate(modified(job_with_disconnect_block(1, true), |job| {
             let block = job.task_groups[0].disconnect.as_mut().unwrap();
             block.reconcile = reconcile.into();
         }));
@@ -363,7 +363,7 @@ fn by_default_the_allocation_with_the_better_score_survives() {
     for (cpu, other_cpu, replaced) in [(4_000, 600, true), (600, 4_000, false)] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(1, |_, node| node.node_resources.cpu.cpu_shares = cpu);
-        fixture.register_and_evaluate(disconnecting(1, true));
+        fixture.register_and_evaluate(job_with_disconnect_block(1, true));
         fixture.mark_all_running("web");
         let original = fixture.live_allocations("web")[0].clone();
         fixture.add_nodes(1, |_, node| node.node_resources.cpu.cpu_shares = other_cpu);
@@ -385,7 +385,7 @@ fn an_original_of_an_older_version_continues_unless_its_replacement_is_healthy()
         let mut fixture = Fixture::new();
         // Each node fits one allocation.
         fixture.add_nodes(4, |_, node| node.node_resources.cpu.cpu_shares = 600);
-        let version = |value: &str| versioned(disconnecting(2, true), value);
+        let version = |value: &str| with_version_marker(job_with_disconnect_block(2, true), value);
         fixture.register_and_evaluate(version("1"));
         fixture.mark_all_healthy("web");
         fixture.evaluate("web");
@@ -413,7 +413,7 @@ fn an_original_of_an_older_version_continues_unless_its_replacement_is_healthy()
 fn an_updated_replacement_survives_if_the_original_would_be_updated_next() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
-    let version = |value: &str| versioned(disconnecting(1, true), value);
+    let version = |value: &str| with_version_marker(job_with_disconnect_block(1, true), value);
     fixture.register_and_evaluate(version("1"));
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_health(original.id, true);
@@ -435,7 +435,7 @@ fn an_old_original_survives_while_the_update_replaces_broken_allocations() {
     let mut fixture = Fixture::new();
     // Each node fits one allocation.
     fixture.add_nodes(6, |_, node| node.node_resources.cpu.cpu_shares = 600);
-    let version = |value: &str| versioned(disconnecting(2, true), value);
+    let version = |value: &str| with_version_marker(job_with_disconnect_block(2, true), value);
     fixture.register_and_evaluate(version("1"));
     let [original, failing] = [0, 1].map(|index| fixture.live_allocations("web")[index].clone());
     fixture.set_health(original.id, true);
@@ -468,7 +468,7 @@ fn the_replacement_of_a_reconnected_original_is_stopped_before_another_index() {
                 node.host_volumes.insert(name.into(), Default::default());
             }
         });
-        fixture.register_and_evaluate(modified(disconnecting(1, true), |job| {
+        fixture.register_and_evaluate(modified(job_with_disconnect_block(1, true), |job| {
             let (source, kind) = ("data".into(), "host".into());
             let volume = VolumeRequest { source, kind, per_alloc, ..VolumeRequest::default() };
             job.task_groups[0].volumes.insert("data".into(), volume);
@@ -503,13 +503,13 @@ fn the_replacement_of_a_reconnected_original_is_stopped_before_another_index() {
 fn count_can_be_lowered_while_a_node_is_disconnected() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
-    let job_with_two_allocations = disconnecting(2, true);
+    let job_with_two_allocations = job_with_disconnect_block(2, true);
     fixture.register_and_evaluate(job_with_two_allocations);
     fixture.mark_all_running("web");
     let disconnected = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(disconnected.node_id, NodeStatus::Disconnected);
     fixture.evaluate("web");
-    fixture.register_and_evaluate(modified(disconnecting(1, true), |job| {
+    fixture.register_and_evaluate(modified(job_with_disconnect_block(1, true), |job| {
         drop(job.task_groups[0].tasks[0].env.insert("A".into(), "1".into()))
     }));
     let reachable: Vec<_> = fixture
@@ -529,7 +529,7 @@ fn a_lower_count_stops_disconnected_allocations_first_except_in_batch_jobs() {
         let mut fixture = Fixture::new();
         // Each node fits one allocation.
         fixture.add_nodes(3, |_, node| node.node_resources.cpu.cpu_shares = 600);
-        let web = |count| modified(disconnecting(count, false), |job| job.kind = kind);
+        let web = |count| modified(job_with_disconnect_block(count, false), |job| job.kind = kind);
         fixture.register_and_evaluate(web(3));
         fixture.mark_all_running("web");
         fixture.set_node_status(fixture.live_allocations("web")[0].node_id, NodeStatus::Disconnected);
@@ -544,7 +544,7 @@ fn a_lower_count_stops_disconnected_allocations_first_except_in_batch_jobs() {
 fn an_unknown_allocation_is_lost_after_its_timeout() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(disconnecting(1, false));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, false));
     fixture.mark_all_running("web");
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);

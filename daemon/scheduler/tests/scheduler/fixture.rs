@@ -26,7 +26,7 @@ pub struct Fixture {
     pub now: Time,
     pub seed: u64,
     pub scheduler: Scheduler,
-    index: u64,
+    raft_index: u64,
     counter: u64,
 }
 
@@ -43,14 +43,14 @@ impl Fixture {
             now: Time(1_800_000_000_000_000_000),
             seed: 1,
             scheduler: Scheduler::default(),
-            index: 1,
+            raft_index: 1,
             counter: 1,
         }
     }
 
     pub fn apply(&mut self, command: Command) -> Response {
-        self.index += 1;
-        self.state.apply(self.index, self.now, command).response
+        self.raft_index += 1;
+        self.state.apply(self.raft_index, self.now, command).response
     }
 
     pub fn advance_clock(&mut self, seconds: i64) {
@@ -193,7 +193,7 @@ impl Fixture {
     }
 
     /// Reports that the client suspended the task for a host shutdown, and will restart it after the reboot.
-    pub fn suspend(&mut self, id: AllocationId) {
+    pub fn report_host_shutdown(&mut self, id: AllocationId) {
         self.report_exited(id, ClientStatus::Pending);
     }
 
@@ -339,7 +339,7 @@ pub fn update_strategy(max_parallel: i64) -> Option<UpdateStrategy> {
 }
 
 /// A distinct version of a job, updated one allocation at a time.
-pub fn versioned(job: Job, value: &str) -> Job {
+pub fn with_version_marker(job: Job, value: &str) -> Job {
     modified(job, |job| {
         job.task_groups[0].update = update_strategy(1);
         job.task_groups[0].tasks[0].env.insert("V".into(), value.into());
@@ -353,7 +353,7 @@ pub fn disconnect(replace: bool) -> Option<DisconnectStrategy> {
 }
 
 /// The service `web` with `disconnect`.
-pub fn disconnecting(count: i64, replace: bool) -> Job {
+pub fn job_with_disconnect_block(count: i64, replace: bool) -> Job {
     modified(job("web", count), |job| job.task_groups[0].disconnect = disconnect(replace))
 }
 

@@ -219,7 +219,10 @@ fn failed_allocation_is_rescheduled_on_another_node_after_its_delay() {
     assert_eq!(follow_up.triggered_by, Trigger::Reschedule);
     assert_eq!(&*follow_up.status_description, "created for delayed rescheduling");
     assert_eq!(follow_up.previous_eval, outcome.evaluation.id);
-    assert!(outcome.evaluation.next_eval.is_none(), "the CLI's evaluation monitor would follow the link and wait for the follow-up");
+    assert!(
+        outcome.evaluation.next_eval.is_none(),
+        "the CLI's evaluation monitor would follow the link and wait for the follow-up"
+    );
     assert_eq!(follow_up.wait_until, fixture.now.plus(Duration::from_secs(30)));
     assert_eq!(fixture.state.allocation(old.id).unwrap().followup_eval_id, follow_up.id);
     assert!(fixture.evaluate("web").plan.is_none(), "it is not due yet, and already has a follow-up");

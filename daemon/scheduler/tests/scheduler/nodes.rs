@@ -5,9 +5,9 @@ use std::sync::Arc;
 use nomadd_model::{DeploymentStatus, DesiredTransition, Job, JobType, Node, NodeId, NodeStatus, SecretId};
 use nomadd_state::{Command, NodeRegister};
 
-use crate::fixture::{Fixture, constraint, job, modified, versioned};
+use crate::fixture::{Fixture, constraint, job, modified, with_version_marker};
 
-const PLUGIN: &str = "plugins.cni.version.bridge";
+const CNI_PLUGIN_ATTRIBUTE: &str = "plugins.cni.version.bridge";
 
 /// Re-registers a node.
 fn update_node(fixture: &mut Fixture, id: NodeId, change: impl FnOnce(&mut Node)) {
@@ -21,18 +21,18 @@ fn update_node(fixture: &mut Fixture, id: NodeId, change: impl FnOnce(&mut Node)
 fn register_nodes(fixture: &mut Fixture, nodes: &[NodeId], has_plugin: bool) {
     for id in nodes {
         update_node(fixture, *id, |node| match has_plugin {
-            true => drop(node.attributes.insert(PLUGIN.into(), "1.1.1".into())),
-            false => drop(node.attributes.remove(PLUGIN)),
+            true => drop(node.attributes.insert(CNI_PLUGIN_ATTRIBUTE.into(), "1.1.1".into())),
+            false => drop(node.attributes.remove(CNI_PLUGIN_ATTRIBUTE)),
         });
     }
 }
 
 /// A system job that needs the plugin and is updated on one node at a time.
 fn proxy_job(value: &str) -> Job {
-    modified(versioned(job("proxy", 1), value), |job| {
+    modified(with_version_marker(job("proxy", 1), value), |job| {
         job.kind = JobType::System;
         job.task_groups[0].reschedule_policy = None;
-        job.constraints.push(constraint(&format!("${{attr.{PLUGIN}}}"), "is_set", ""));
+        job.constraints.push(constraint(&format!("${{attr.{CNI_PLUGIN_ATTRIBUTE}}}"), "is_set", ""));
     })
 }
 

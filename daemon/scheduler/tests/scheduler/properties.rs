@@ -29,14 +29,14 @@ struct JobSpec {
     cpu: i64,
     memory: i64,
     constrained: bool,
-    distinct: u8,
+    distinct_variant: u8,
     spread: bool,
     affinity: bool,
     static_port: bool,
     dynamic_ports: usize,
     max_parallel: i64,
     version: u8,
-    disconnect: u8,
+    disconnect_variant: u8,
 }
 
 #[derive(Debug, Clone)]
@@ -66,21 +66,21 @@ fn job_spec() -> impl Strategy<Value = JobSpec> {
         (any::<bool>(), 0..4u8, any::<bool>(), any::<bool>()),
         (prop::bool::weighted(0.2), 0..3usize, 0..3i64, 0..3u8, 0..3u8),
     )
-        .prop_map(|((count, cpu, memory), (constrained, distinct, spread, affinity), tail)| {
-            let (static_port, dynamic_ports, max_parallel, version, disconnect) = tail;
+        .prop_map(|((count, cpu, memory), (constrained, distinct_variant, spread, affinity), tail)| {
+            let (static_port, dynamic_ports, max_parallel, version, disconnect_variant) = tail;
             JobSpec {
                 count,
                 cpu,
                 memory,
                 constrained,
-                distinct,
+                distinct_variant,
                 spread,
                 affinity,
                 static_port,
                 dynamic_ports,
                 max_parallel,
                 version,
-                disconnect,
+                disconnect_variant,
             }
         })
 }
@@ -125,17 +125,17 @@ fn build_job(id: u8, spec: &JobSpec) -> Job {
             ..NetworkResource::default()
         }];
     }
-    if spec.disconnect > 0 {
+    if spec.disconnect_variant > 0 {
         group.disconnect = Some(DisconnectStrategy {
             lost_after: Some(Duration::from_secs(300)),
-            replace: spec.disconnect > 1,
+            replace: spec.disconnect_variant > 1,
             ..DisconnectStrategy::default()
         });
     }
     if spec.constrained {
         built.constraints.push(constraint("${attr.kernel.name}", "=", "linux"));
     }
-    match spec.distinct {
+    match spec.distinct_variant {
         1 => built.constraints.push(constraint("", "distinct_hosts", "")),
         2 => built.constraints.push(constraint("${meta.rack}", "distinct_property", "2")),
         _ => {}
@@ -174,7 +174,7 @@ fn check_constraints(fixture: &Fixture, job: &Job, outcome: &Outcome) {
     let ask = Ask::new(job, &job.task_groups[0], &fixture.state);
     for placement in plan.placements.iter().flat_map(|batch| &batch.placements) {
         let node = fixture.state.node(placement.node_id).unwrap();
-        assert!(is_ready(node) && feasible::is_in_scope(job, node), "{node:?}");
+        assert!(is_ready(node) && feasible::is_in_pool_and_datacenters(job, node), "{node:?}");
         assert_eq!(feasible::check_all(&ask, node), Ok(()));
     }
     let live = fixture.live_allocations(&job.id);

@@ -69,7 +69,7 @@ fn an_unknown_allocation_of_a_system_job_is_lost_after_its_timeout() {
 }
 
 #[test]
-fn a_system_allocation_that_reports_before_its_node_is_not_marked_again() {
+fn a_system_allocation_that_reports_before_its_node_is_not_marked_unknown_again() {
     let (mut fixture, alloc) = cluster_with_disconnect_job();
     fixture.set_node_status(alloc.node_id, NodeStatus::Disconnected);
     fixture.evaluate("agent");
@@ -87,14 +87,14 @@ fn a_system_allocation_follows_the_disconnect_rules_of_its_own_version() {
 }
 
 #[test]
-fn a_suspended_allocation_is_lost_if_its_host_never_returns() {
+fn an_allocation_stopped_by_a_host_shutdown_is_lost_if_its_host_never_returns() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, _| {});
     let mut agent = system_job("agent");
     agent.task_groups[0].disconnect = disconnect(false);
     fixture.register_and_evaluate(agent);
     let alloc = fixture.live_allocations("agent")[0].clone();
-    fixture.suspend(alloc.id);
+    fixture.report_host_shutdown(alloc.id);
     fixture.set_node_status(alloc.node_id, NodeStatus::Disconnected);
     fixture.evaluate("agent");
     fixture.advance_clock(600);
@@ -207,15 +207,15 @@ fn a_system_job_blocked_on_a_full_node_does_not_restart_in_a_loop_elsewhere() {
 fn a_sysbatch_runs_once_per_node_and_version() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    let mut sweep = system_job("sweep");
-    sweep.kind = JobType::SystemBatch;
-    fixture.register_and_evaluate(sweep.clone());
+    let mut sysbatch_job = system_job("sweep");
+    sysbatch_job.kind = JobType::SystemBatch;
+    fixture.register_and_evaluate(sysbatch_job.clone());
     for allocation in fixture.live_allocations("sweep") {
         fixture.set_client_status(allocation.id, ClientStatus::Complete);
     }
     assert!(fixture.evaluate("sweep").plan.is_none());
-    sweep.task_groups[0].tasks[0].env.insert("A".into(), "b".into());
-    fixture.register_and_evaluate(sweep);
+    sysbatch_job.task_groups[0].tasks[0].env.insert("A".into(), "b".into());
+    fixture.register_and_evaluate(sysbatch_job);
     assert_eq!(fixture.live_allocations("sweep").len(), 2);
 }
 
@@ -224,9 +224,9 @@ fn sysbatch_that_completed_while_its_node_was_down_does_not_run_again() {
     for killed in [false, true] {
         let mut fixture = Fixture::new();
         let nodes = fixture.add_nodes(1, |_, _| {});
-        let mut sweep = system_job("sweep");
-        sweep.kind = JobType::SystemBatch;
-        fixture.register_and_evaluate(sweep);
+        let mut sysbatch_job = system_job("sweep");
+        sysbatch_job.kind = JobType::SystemBatch;
+        fixture.register_and_evaluate(sysbatch_job);
         fixture.mark_all_running("sweep");
         let first = fixture.live_allocations("sweep")[0].id;
         fixture.set_node_status(nodes[0], NodeStatus::Down);
@@ -506,9 +506,9 @@ fn a_job_that_is_stopped_and_run_again_does_not_wait_for_its_own_port() {
 fn reserved_cores_are_exclusive() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, node| node.reserved_resources.cpu.reserved_cpu_cores = vec![0]);
-    let mut pinned = job("pinned", 2);
-    pinned.task_groups[0].tasks[0].resources.cores = 2;
-    let outcome = fixture.register_and_evaluate(pinned);
+    let mut job_with_cores = job("pinned", 2);
+    job_with_cores.task_groups[0].tasks[0].resources.cores = 2;
+    let outcome = fixture.register_and_evaluate(job_with_cores);
     let live = fixture.live_allocations("pinned");
     let cpu = &live[0].allocated_resources.tasks["t"].cpu;
     assert_eq!((live.len(), cpu.reserved_cores.as_slice(), cpu.cpu_shares), (1, &[1, 2][..], 2_000));

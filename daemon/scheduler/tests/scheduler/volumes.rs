@@ -272,16 +272,17 @@ fn host_volume_is_created_on_any_node_and_reused_after_a_purge() {
     let mut fixture = upgraded_cluster();
     let nodes = fixture.add_nodes(5, |_, node| add_plugins(node));
     let create = Some(VolumeCreate::default());
-    let es = job_with_volume("es", 2, VolumeRequest { create, ..volume_request("host", "es-${NOMAD_ALLOC_INDEX}") });
-    fixture.register_and_evaluate(es.clone());
+    let indexed_job =
+        job_with_volume("es", 2, VolumeRequest { create, ..volume_request("host", "es-${NOMAD_ALLOC_INDEX}") });
+    fixture.register_and_evaluate(indexed_job.clone());
     assert_eq!(fixture.live_allocations("es").len(), 2);
     fixture.purge("es");
     fixture.evaluate("es");
     add_host_volume(&mut fixture, nodes[3], "es-0", "single-node-writer");
     add_host_volume(&mut fixture, nodes[1], "es-1", "single-node-writer");
-    fixture.register_and_evaluate(es.clone());
+    fixture.register_and_evaluate(indexed_job.clone());
     assert_eq!(nodes_of(&fixture, "es"), [nodes[3], nodes[1]]);
-    fixture.register_and_evaluate(modified(es, |job| (job.id, job.kind) = ("agent".into(), JobType::System)));
+    fixture.register_and_evaluate(modified(indexed_job, |job| (job.id, job.kind) = ("agent".into(), JobType::System)));
     assert_eq!(fixture.live_allocations("agent").len(), 5);
 }
 

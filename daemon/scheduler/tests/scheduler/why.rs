@@ -8,7 +8,7 @@ use nomadd_model::{
 use nomadd_scheduler::why;
 use nomadd_state::{AllocationClientUpdate, Command, EvaluationUpsert};
 
-use crate::fixture::{Fixture, constraint, disconnecting, job, modified, static_port, update_strategy};
+use crate::fixture::{Fixture, constraint, job, job_with_disconnect_block, modified, static_port, update_strategy};
 
 pub fn explain(fixture: &Fixture, id: &str) -> String {
     let job = fixture.state.job("default", id).unwrap();
@@ -263,7 +263,7 @@ fn pending_task_reports_its_last_failure_and_suggests_logs_only_if_it_ran() {
 fn suggests_purging_a_disconnected_node() {
     let mut fixture = Fixture::new();
     let node = fixture.add_node(|node| node.name = "n".into());
-    fixture.register_and_evaluate(disconnecting(1, false));
+    fixture.register_and_evaluate(job_with_disconnect_block(1, false));
     fixture.mark_all_running("web");
     fixture.set_node_status(node, NodeStatus::Disconnected);
     fixture.evaluate("web");

@@ -118,13 +118,13 @@ fn validate_config(kind: &str, config: &AclAuthMethodConfig, errors: &mut Valida
             "OIDCClientAssertion is not supported: authenticate with OIDCClientSecret, or with OIDCEnablePKCE alone",
         );
     } else if kind == JWT {
-        let source_is_unset = [
+        let key_source_is_unset = [
             config.jwt_validation_pub_keys.is_empty(),
             config.jwks_url.is_empty(),
             config.oidc_discovery_url.is_empty(),
         ];
         errors.push_if(
-            source_is_unset.into_iter().filter(|is_empty| !is_empty).count() != 1,
+            key_source_is_unset.into_iter().filter(|is_empty| !is_empty).count() != 1,
             "JWT auth method requires exactly one of JWTValidationPubKeys, JWKSURL and OIDCDiscoveryURL",
         );
     }

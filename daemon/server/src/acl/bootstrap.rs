@@ -21,7 +21,7 @@ pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointRe
     let reset_index = state.acl_bootstrap_index();
     if reset_index != 0 {
         let path = reset_file(server);
-        let file_index = server.runtime().pool.run(move || read_reset_index(&path)).await;
+        let file_index = server.runtime().blocking_pool.run(move || read_reset_index(&path)).await;
         let refusal = match file_index.map_err(|error| EndpointError::server_error(error.to_string()))? {
             Some(Ok(index)) if index == reset_index => None,
             Some(Ok(index)) => {

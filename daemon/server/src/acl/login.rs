@@ -59,7 +59,7 @@ pub async fn oidc_complete_auth(server: &Server, request: OidcCompleteAuthReques
     let key = &session_key(server)?;
     let session =
         Session::resume(SessionBinding { key, method: name, client_nonce, redirect_uri }, state, server.now())?;
-    let claims = Box::pin(oidc::complete(&config, session, code, iss)).await?;
+    let claims = Box::pin(oidc::complete_sign_in(&config, session, code, iss)).await?;
     issue_token(server, &method, &config, claims).await
 }
 

@@ -27,7 +27,7 @@ fn clocks(seconds: i64) -> Now {
     Now { wall: time_at(seconds), monotonic: time_at(seconds) }
 }
 
-fn dequeue(broker: &mut Broker, now: i64) -> Option<(u8, Token)> {
+fn dequeue(broker: &mut Broker, now: i64) -> Option<(u8, DeliveryToken)> {
     broker.dequeue(clocks(now)).map(|delivery| (delivery.evaluation.id.0[0], delivery.token))
 }
 

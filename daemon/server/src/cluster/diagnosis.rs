@@ -5,7 +5,7 @@ use nomadd_gossip::Status;
 use super::GossipServer;
 
 /// How many servers a message lists by name.
-const MAX_NAMED: usize = 5;
+const MAX_SERVERS_NAMED: usize = 5;
 
 /// Why fewer than `expect` servers of `region` are ready to bootstrap. `join_failure` is the last error of a gossip join.
 pub(super) fn explain_missing_servers(
@@ -73,8 +73,8 @@ pub(super) fn explain_unreachable_rpc(server: &GossipServer, error: &impl std::f
 fn format_names(names: impl Iterator<Item = String>) -> Option<String> {
     let mut names: Vec<String> = names.collect();
     names.sort();
-    if names.len() > MAX_NAMED {
-        let rest = names.split_off(MAX_NAMED);
+    if names.len() > MAX_SERVERS_NAMED {
+        let rest = names.split_off(MAX_SERVERS_NAMED);
         names.push(format!("and {} more", rest.len()));
     }
     (!names.is_empty()).then(|| names.join(", "))

@@ -31,7 +31,7 @@ fn node_event(number: u8) -> Event {
 
 /// The number of node events that fit into the buffer.
 fn buffer_capacity() -> u64 {
-    (MAX_BUFFER_BYTES / estimated_size(&node_event(1))) as u64
+    (MAX_BUFFER_BYTES / estimated_size_bytes(&node_event(1))) as u64
 }
 
 fn poll_next(subscription: &mut Subscription) -> Option<Result<Value, SubscriptionError>> {
@@ -154,7 +154,7 @@ fn larger_event_has_a_larger_estimated_size() {
         let state = TaskState { events: vec![event; events], ..TaskState::default() };
         let allocation =
             Allocation { task_states: SmallMap::from([(SharedStr::from("t"), state)]), ..Allocation::default() };
-        estimated_size(&Event {
+        estimated_size_bytes(&Event {
             kind: EventKind::AllocationUpdated,
             subject: Subject::Allocation(AllocationId::NONE),
             payload: Some(Payload::Allocation(Arc::new(allocation))),
@@ -165,7 +165,7 @@ fn larger_event_has_a_larger_estimated_size() {
         let group = TaskGroup { tasks: vec![Task::default(); count], ..TaskGroup::default() };
         let job = Arc::new(Job { task_groups: vec![group], ..Job::default() });
         let subject = Subject::DeletedJob(Arc::clone(&job));
-        estimated_size(&Event { kind: EventKind::JobDeregistered, subject, payload: Some(Payload::Job(job)) })
+        estimated_size_bytes(&Event { kind: EventKind::JobDeregistered, subject, payload: Some(Payload::Job(job)) })
     };
     assert!(size_with_task_events(10) < size_with_tasks(1) && size_with_tasks(1) + 1000 < size_with_tasks(2));
 }

@@ -1,7 +1,7 @@
 //! Runs job admission with the cluster state and server configuration that it needs.
 
 use nomadd_admission::{
-    AdmissionContext, AdmissionError, AdmittedJob, DriverValidator, Limits, ScopeLookup, VaultCluster,
+    AdmissionContext, AdmissionError, AdmittedJob, ClusterLookup, DriverValidator, Limits, VaultCluster,
 };
 use nomadd_model::{Namespace, Node, NodePool, spec};
 use nomadd_state::State;
@@ -11,9 +11,9 @@ use super::{attribute_warnings, periodic};
 use crate::config::{DriverCheck, IdentityConfig};
 use crate::server::Server;
 
-struct StateScope<'a>(&'a State, &'a IdentityConfig);
+struct StateClusterLookup<'a>(&'a State, &'a IdentityConfig);
 
-impl ScopeLookup for StateScope<'_> {
+impl ClusterLookup for StateClusterLookup<'_> {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.0.namespace(name).map(AsRef::as_ref)
     }
@@ -64,14 +64,14 @@ pub(super) fn admit(
             max_count: config.max_job_count(),
         },
         scheduler: state.scheduler_configuration(),
-        scope: &StateScope(state, &config.identity),
+        cluster_lookup: &StateClusterLookup(state, &config.identity),
         drivers: &SchemaValidator(&config.driver_check),
-        existing: existing.map(AsRef::as_ref),
+        existing_job: existing.map(AsRef::as_ref),
         now: server.now(),
     };
     let mut admitted = nomadd_admission::admit(submitted, &context)?;
     let cycle = state.dependency_cycle(&admitted.job).map(|cycle| Err(cycle.to_string()));
-    match cycle.unwrap_or_else(|| periodic::check_schedule(&admitted.job, context.existing, context.now)) {
+    match cycle.unwrap_or_else(|| periodic::check_schedule(&admitted.job, context.existing_job, context.now)) {
         Ok(warnings) => admitted.warnings.extend(warnings),
         Err(error) => return Err(AdmissionError { errors: vec![error], warnings: admitted.warnings }),
     }

@@ -75,7 +75,7 @@ fn build_command(
         .ok_or_else(|| EndpointError::server_error("parameterized job not found"))?;
     validate::check(parent, request, token, server.config().job_max_priority)
         .map_err(|error| EndpointError::server_error(error.to_string()))?;
-    let seeds = &server.runtime().random;
+    let random = &server.runtime().random;
     let prefix = &request.id_prefix_template;
     let separator = if prefix.is_empty() { "" } else { "-" };
     let seconds = server.now().unix_nanos() / 1_000_000_000;
@@ -86,13 +86,13 @@ fn build_command(
         id: SharedStr::from(format!(
             "{}/dispatch-{prefix}{separator}{seconds}-{:08x}",
             parent.id,
-            seeds.next_u64() >> 32
+            random.next_u64() >> 32
         )),
         meta: request.meta.clone(),
         payload: request.payload.clone(),
         priority: request.priority,
         idempotency_token: token.into(),
-        evaluation_id: evaluation::new_id(seeds),
+        evaluation_id: evaluation::new_id(random),
     })
 }
 

@@ -58,7 +58,7 @@ pub async fn plan(
     };
     let index = state.index();
     let (outcome, diff, dependencies) = runtime
-        .pool
+        .blocking_pool
         .run(move || {
             let trial_state = state_with_job(&state, context.now, &register);
             let evaluation = trial_state.evaluation(evaluation.id).cloned().unwrap_or_else(|| Arc::new(evaluation));
@@ -73,7 +73,7 @@ pub async fn plan(
         })
         .await
         .map_err(|error| EndpointError::server_error(error.to_string()))?;
-    let failed = &outcome.evaluation.failed_tg_allocs;
+    let failed_groups = &outcome.evaluation.failed_tg_allocs;
     Ok((
         index,
         JobPlanResponse {
@@ -81,7 +81,10 @@ pub async fn plan(
             created_evals: outcome.created,
             dependencies,
             diff,
-            failed_tg_allocs: failed.iter().map(|(group, metric)| (group.to_string(), Arc::clone(metric))).collect(),
+            failed_tg_allocs: failed_groups
+                .iter()
+                .map(|(group, metric)| (group.to_string(), Arc::clone(metric)))
+                .collect(),
             job_modify_index,
             next_periodic_launch,
             warnings: nomadd_admission::warning_text(&admitted.warnings),

@@ -6,7 +6,7 @@ use nomadd_model::{EvaluationId, Job, JobRegisterResponse, JobRevertRequest, Tri
 use nomadd_state::JobRegister;
 
 use super::{
-    admit, assign_policy_ids, check_registration_allowed, commit_registration, find_job, namespace_or_default,
+    admit, assign_scaling_policy_ids, check_registration_allowed, commit_registration, find_job, namespace_or_default,
     new_evaluation,
 };
 use crate::caller::Caller;
@@ -47,7 +47,7 @@ pub async fn revert(
     let admitted = admit::admit(server, &state, spec::Job::from(&**earlier), &namespace)
         .map_err(|error| EndpointError::server_error(error.to_string()))?;
     let mut job = Job { stop: false, ..admitted.job };
-    assign_policy_ids(server, &mut job);
+    assign_scaling_policy_ids(server, &mut job);
     let evaluation = new_evaluation(server, &job, Trigger::JobRegister, 0);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {

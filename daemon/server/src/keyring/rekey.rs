@@ -40,19 +40,21 @@ fn keys_to_retire(server: &Server, state: &State) -> BTreeSet<KeyId> {
 
 async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> EndpointResult<()> {
     let state = server.state();
-    let stale: Vec<_> = ciphertexts(&state).filter(|(_, _, sealed)| keys.contains(&sealed.key_id)).collect();
+    let stale: Vec<_> = ciphertexts(&state).filter(|(_, _, ciphertext)| keys.contains(&ciphertext.key_id)).collect();
     let (mut command, mut bytes) = (Reseal::default(), 0);
-    for (owner, modify_index, sealed) in stale {
-        let sealed = encrypt_bytes(server, owner, decrypt_bytes(server, &state, owner, sealed)?).await?;
-        let (list, namespace, id) = match owner {
+    for (encryption_context, modify_index, ciphertext) in stale {
+        let ciphertext =
+            encrypt_bytes(server, encryption_context, decrypt_bytes(server, &state, encryption_context, ciphertext)?)
+                .await?;
+        let (list, namespace, id) = match encryption_context {
             EncryptionContext::Variable { namespace, path } => (&mut command.variables, namespace, path),
             EncryptionContext::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
             EncryptionContext::Kv { key } => (&mut command.kv, "", key),
             // A signing key stays encrypted with its own root key.
             EncryptionContext::SigningKey => continue,
         };
-        bytes += 1024 + sealed.data.0.len();
-        list.push(ResealEntry { namespace: namespace.into(), id: id.into(), modify_index, sealed });
+        bytes += 1024 + ciphertext.data.0.len();
+        list.push(ResealEntry { namespace: namespace.into(), id: id.into(), modify_index, ciphertext });
         if bytes >= BATCH_BYTES {
             server.commit(Command::Reseal(std::mem::take(&mut command))).await?;
             bytes = 0;

@@ -99,9 +99,13 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
             let state = server.state();
             let Some(key) = state.root_key(id) else { continue };
             let mut key = RootKey::clone(key);
-            let owner = nomadd_raft::ServerId(requester).to_string();
-            key.wrapped_keys.retain(|wrapping| *wrapping.server_id() != *owner);
-            key.wrapped_keys.push(WrappedRootKey::new(owner.as_str().into(), nonce.to_vec(), ciphertext.to_vec()));
+            let requester_id = nomadd_raft::ServerId(requester).to_string();
+            key.wrapped_keys.retain(|wrapping| *wrapping.server_id() != *requester_id);
+            key.wrapped_keys.push(WrappedRootKey::new(
+                requester_id.as_str().into(),
+                nonce.to_vec(),
+                ciphertext.to_vec(),
+            ));
             server.commit(Command::RootKeyUpsert(RootKeyUpsert { key })).await?;
         }
         return Ok(KeyringWrapResponse::default());

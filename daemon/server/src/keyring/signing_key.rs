@@ -41,7 +41,7 @@ impl SigningKeyDemand {
 }
 
 /// The root keys that have a signing key.
-pub(crate) fn root_keys(state: &State) -> impl Iterator<Item = &Arc<RootKey>> {
+pub(crate) fn root_keys_with_rsa_key(state: &State) -> impl Iterator<Item = &Arc<RootKey>> {
     state.root_keys().filter(|key| !key.rsa_public_key.0.is_empty())
 }
 
@@ -61,14 +61,14 @@ pub(crate) async fn newest_key(server: &Server) -> EndpointResult<(String, Vec<u
             )?;
             Some((key.meta.create_index, key_id(key), private))
         };
-        root_keys(state).filter_map(decrypt).max().map(|(_, id, private)| (id, private))
+        root_keys_with_rsa_key(state).filter_map(decrypt).max().map(|(_, id, private)| (id, private))
     })
     .await
 }
 
 /// Waits until the cluster has a key.
 pub(crate) async fn wait_until_ready(server: &Server) -> EndpointResult<()> {
-    wait_for(server, |state| root_keys(state).next().map(drop)).await
+    wait_for(server, |state| root_keys_with_rsa_key(state).next().map(drop)).await
 }
 
 async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> EndpointResult<T> {
@@ -126,7 +126,7 @@ fn is_needed(server: &Server, state: &State) -> bool {
     let is_used = server.signing_key_demand().is_set.load(Ordering::Acquire)
         || !config.oidc_issuer.is_empty()
         || !config.vaults.is_empty()
-        || root_keys(state).next().is_some();
+        || root_keys_with_rsa_key(state).next().is_some();
     is_used
         && active_key(state)
             .is_some_and(|key| key.rsa_public_key.0.is_empty() && unwrap_key(server.keystore(), key).is_ok())
@@ -134,7 +134,7 @@ fn is_needed(server: &Server, state: &State) -> bool {
 
 async fn generate(server: &Server) -> EndpointResult<()> {
     let to_error = |error: &dyn std::fmt::Display| EndpointError::server_error(error.to_string());
-    let pair = server.runtime().pool.run(signing::generate).await.map_err(|error| to_error(&error))?;
+    let pair = server.runtime().blocking_pool.run(signing::generate).await.map_err(|error| to_error(&error))?;
     let pair = pair.map_err(|error| to_error(&error))?;
     let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
@@ -152,7 +152,7 @@ pub(super) fn count_signed_allocations(state: &State, key: &RootKey) -> usize {
     if key.rsa_public_key.0.is_empty() {
         return 0;
     }
-    let newer = root_keys(state).filter(|other| other.meta.create_index > key.meta.create_index);
+    let newer = root_keys_with_rsa_key(state).filter(|other| other.meta.create_index > key.meta.create_index);
     let replaced_at = newer.map(|other| other.meta.modify_index).min().unwrap_or(u64::MAX);
     let live = state
         .allocations()

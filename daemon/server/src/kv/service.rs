@@ -25,21 +25,20 @@ pub(crate) async fn write(server: &Server, request: KvWriteRequest) -> KvWriteRe
 /// Pushes the entries of a key or a tree that a token may read, until the subscriber disconnects or the token is
 /// rejected.
 pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::Sender<Vec<u8>>) {
-    let key = request.key.clone();
-    let key = if request.recurse { DataKey::KvTree { prefix: key } } else { DataKey::Kv { key } };
-    let watcher = server
-        .watch(WatchKey::for_data_key(&key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)));
-    let mut sent_version = None;
+    let watched_key = request.key.clone();
+    let watched_key =
+        if request.recurse { DataKey::KvTree { prefix: watched_key } } else { DataKey::Kv { key: watched_key } };
+    let watcher = server.watch(
+        WatchKey::for_data_key(&watched_key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)),
+    );
+    let mut sent_index_and_count = None;
     loop {
         let state = server.state();
-        let index = state.data_index(&key);
+        let index = state.data_index(&watched_key);
         let message = read(&server, &state, &request).and_then(|entries| {
-            let version = Some((index, entries.len()));
-            let response = (std::mem::replace(&mut sent_version, version) != version).then_some(KvReadResponse {
-                index,
-                entries,
-                error: None,
-            });
+            let index_and_count = Some((index, entries.len()));
+            let response = (std::mem::replace(&mut sent_index_and_count, index_and_count) != index_and_count)
+                .then_some(KvReadResponse { index, entries, error: None });
             let too_large =
                 |_| EndpointError::new(413, "the entries are too large for one response: read a longer prefix");
             response.as_ref().map(encode).transpose().map_err(too_large)

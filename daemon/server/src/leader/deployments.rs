@@ -178,7 +178,7 @@ fn last_connectivity_change(state: &State, deployment: &Deployment, group: &Shar
 /// The state of the watcher loop.
 #[derive(Debug, Default)]
 struct WatcherState {
-    seen: BTreeMap<DeploymentId, SeenIndex>,
+    seen_indexes: BTreeMap<DeploymentId, SeenIndex>,
     /// When each deployment was last examined, on the monotonic clock.
     examined_at: BTreeMap<DeploymentId, Time>,
     /// When to examine each deployment next, on the monotonic clock.
@@ -286,7 +286,7 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
     let state = server.state();
     watcher.set_due(id, None);
     let Some(deployment) = state.deployment(id).filter(|deployment| deployment.status.is_active()) else {
-        watcher.seen.remove(&id);
+        watcher.seen_indexes.remove(&id);
         watcher.examined_at.remove(&id);
         return;
     };
@@ -297,7 +297,7 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
         return;
     }
     watcher.examined_at.insert(id, now);
-    let seen_index = watcher.seen.get(&id).copied().unwrap_or_default();
+    let seen_index = watcher.seen_indexes.get(&id).copied().unwrap_or_default();
     let wall_now = server.now();
     let (decisions, newest_index, next_check) =
         decide(&state, deployment, seen_index, wall_now.plus(leader_since.since(now)), wall_now);
@@ -318,7 +318,7 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
             return;
         }
     }
-    watcher.seen.insert(id, newest_index);
+    watcher.seen_indexes.insert(id, newest_index);
 }
 
 async fn commit_decision(

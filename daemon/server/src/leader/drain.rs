@@ -68,7 +68,7 @@ pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> D
                 && unmount_deadline.is_none_or(|unmount_deadline| now < unmount_deadline)
             {
                 let workloads = unmarked_allocations(state, node, strategy)
-                    .filter(|allocation| !state.job_for_allocation(allocation).is_some_and(|job| is_plugin(job)));
+                    .filter(|allocation| !state.job_for_allocation(allocation).is_some_and(|job| is_csi_plugin(job)));
                 decision.migrate.extend(workloads.map(|allocation| allocation.id));
                 let due = unmount_deadline.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
                 decision.next_deadline = decision.next_deadline.into_iter().chain(due).min();
@@ -87,7 +87,7 @@ pub(crate) fn decide(state: &State, draining: &BTreeSet<NodeId>, now: Time) -> D
     }
     for job in jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id)) {
         // Batch jobs may run until the deadline, and system jobs stop last.
-        if job.kind == JobType::Service && !job.stop && !is_plugin(job) {
+        if job.kind == JobType::Service && !job.stop && !is_csi_plugin(job) {
             job.task_groups.iter().for_each(|group| select_migrations(state, job, group, &mut decision.migrate));
         }
     }
@@ -126,10 +126,10 @@ fn awaits_disk_migration(state: &State, allocation: &Allocation) -> bool {
 
 /// Whether an allocation stops after all others: system jobs, and CSI plugins that other allocations need.
 fn stops_last(state: &State, allocation: &Allocation) -> bool {
-    state.job_for_allocation(allocation).is_some_and(|job| job.kind == JobType::System || is_plugin(job))
+    state.job_for_allocation(allocation).is_some_and(|job| job.kind == JobType::System || is_csi_plugin(job))
 }
 
-fn is_plugin(job: &Job) -> bool {
+fn is_csi_plugin(job: &Job) -> bool {
     job.task_groups.iter().flat_map(|group| &group.tasks).any(|task| task.csi_plugin_config.is_some())
 }
 
@@ -141,12 +141,12 @@ fn has_mounted_volumes(state: &State, node: &Node) -> bool {
             .allocation(id)
             .filter(|allocation| !is_terminal(allocation))
             .and_then(|allocation| state.job_for_allocation(allocation));
-        job.is_some_and(|job| is_plugin(job) || (ignores_system_jobs && job.kind == JobType::System))
+        job.is_some_and(|job| is_csi_plugin(job) || (ignores_system_jobs && job.kind == JobType::System))
     };
     let mut claims = state.csi_volumes_on_node(node.id).flat_map(|volume| &volume.claims);
     node.status == NodeStatus::Ready
         && claims.any(|claim| {
-            claim.node_id == node.id && claim.state != ClaimPhase::NodeDetached && !stays_on_node(claim.alloc_id)
+            claim.node_id == node.id && claim.phase != ClaimPhase::NodeDetached && !stays_on_node(claim.alloc_id)
         })
 }
 
@@ -159,7 +159,7 @@ fn unmarked_allocations<'a>(
     state.allocations_by_node(node.id).map(AsRef::as_ref).filter(move |allocation| {
         let ignored = strategy.ignore_system_jobs
             && state.job_for_allocation(allocation).is_some_and(|job| job.kind == JobType::System);
-        !ignored && !is_terminal(allocation) && !is_marked(allocation)
+        !ignored && !is_terminal(allocation) && !is_marked_for_migration(allocation)
     })
 }
 
@@ -172,7 +172,7 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
     let (mut healthy, mut candidates) = (0_i64, Vec::new());
     for allocation in state.allocations_by_job(&job.namespace, &job.id) {
         let is_live_in_group = allocation.task_group == group.name && !is_terminal(allocation);
-        if !is_live_in_group || is_marked(allocation) || migrate.contains(&allocation.id) {
+        if !is_live_in_group || is_marked_for_migration(allocation) || migrate.contains(&allocation.id) {
             continue;
         }
         // As in Nomad, an unhealthy allocation counts too, so that it does not block the drain for ever. A disconnected
@@ -198,9 +198,9 @@ fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut 
         }
     }
     candidates.sort_unstable();
-    let budget = healthy.saturating_sub(group.count.saturating_sub(strategy.max_parallel));
-    let budget = usize::try_from(budget).unwrap_or_default();
-    migrate.extend(candidates.into_iter().take(budget).map(|(_, id)| id));
+    let allowed_migrations = healthy.saturating_sub(group.count.saturating_sub(strategy.max_parallel));
+    let allowed_migrations = usize::try_from(allowed_migrations).unwrap_or_default();
+    migrate.extend(candidates.into_iter().take(allowed_migrations).map(|(_, id)| id));
 }
 
 /// Whether a group's rollout is progressing by itself: it is not paused, and waits for neither a promotion nor a
@@ -225,7 +225,7 @@ fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
     })
 }
 
-fn is_marked(allocation: &Allocation) -> bool {
+fn is_marked_for_migration(allocation: &Allocation) -> bool {
     allocation.desired_transition.migrate == Some(true)
 }
 

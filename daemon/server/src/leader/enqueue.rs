@@ -39,7 +39,7 @@ fn rescan(server: &Server) {
     state
         .evaluations()
         .filter(|evaluation| is_open(evaluation.status))
-        .for_each(|evaluation| server.queue().enqueue(Arc::clone(evaluation)));
+        .for_each(|evaluation| server.eval_queue().enqueue(Arc::clone(evaluation)));
 }
 
 fn is_open(status: EvaluationStatus) -> bool {
@@ -51,7 +51,7 @@ pub(super) fn restore(server: &Server) {
     let state = server.state();
     let broker_state =
         if state.scheduler_configuration().pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
-    server.queue().restore(
+    server.eval_queue().restore(
         state.evaluations().filter(|evaluation| is_open(evaluation.status)),
         &schedulable_nodes(&state),
         broker_state,
@@ -96,7 +96,7 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
         match &event.subject {
             Subject::Evaluation(id) => {
                 if let Some(evaluation) = state.evaluation(*id) {
-                    server.queue().enqueue(Arc::clone(evaluation));
+                    server.eval_queue().enqueue(Arc::clone(evaluation));
                 }
             }
             Subject::Node(id) => {
@@ -114,7 +114,7 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
             _ => {}
         }
     }
-    if volumes_changed && server.queue().stats().blocked.blocked > 0 {
+    if volumes_changed && server.eval_queue().stats().blocked.blocked > 0 {
         unblock_all(server, &state);
     } else if volumes_changed {
         // Any node wakes the evaluations that wait for a volume, and one that is about to block must not miss this
@@ -140,6 +140,6 @@ pub(crate) fn unblock_all(server: &Server, state: &State) {
 
 fn unblock(server: &Server, state: &State, id: NodeId, index: u64) {
     if let Some(node) = state.node(id) {
-        server.queue().unblock(id, &node.computed_class, index);
+        server.eval_queue().unblock(id, &node.computed_class, index);
     }
 }

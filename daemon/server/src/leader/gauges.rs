@@ -16,7 +16,7 @@ pub(super) async fn emit(server: Server) {
 
 /// Sets all leader-only gauges.
 pub(super) fn update_gauges(server: &Server) {
-    let stats = server.queue().stats();
+    let stats = server.eval_queue().stats();
     let active_heartbeats = server.liveness().active_count();
     for (name, value) in [
         ("nomad.nomad.broker.total_ready", stats.broker.ready),
@@ -31,7 +31,7 @@ pub(super) fn update_gauges(server: &Server) {
     ] {
         metrics::gauge!(name).set(value as f64);
     }
-    let ready = server.queue().ready_by_kind();
+    let ready = server.eval_queue().ready_by_kind();
     for kind in ["service", "batch", "system", "sysbatch"] {
         metrics::gauge!(format!("nomad.nomad.broker.{kind}.ready")).set(ready.get(kind).copied().unwrap_or(0) as f64);
     }

@@ -59,18 +59,18 @@ impl Cutoffs {
 /// Collects garbage periodically. Never returns.
 pub(super) async fn run_periodically(server: Server) {
     let config = server.config().gc;
-    let (mut jobs_due, mut others_due) = (config.job_interval, config.interval);
+    let (mut until_job_gc, mut until_other_gc) = (config.job_interval, config.interval);
     loop {
-        let wait = jobs_due.min(others_due).max(Duration::from_millis(100));
+        let wait = until_job_gc.min(until_other_gc).max(Duration::from_millis(100));
         tokio::time::sleep(wait.to_std()).await;
-        jobs_due = Duration(jobs_due.0 - wait.0);
-        others_due = Duration(others_due.0 - wait.0);
-        let (collect_jobs, collect_others) = (jobs_due.0 <= 0, others_due.0 <= 0);
+        until_job_gc = Duration(until_job_gc.0 - wait.0);
+        until_other_gc = Duration(until_other_gc.0 - wait.0);
+        let (collect_jobs, collect_others) = (until_job_gc.0 <= 0, until_other_gc.0 <= 0);
         if collect_jobs {
-            jobs_due = config.job_interval;
+            until_job_gc = config.job_interval;
         }
         if collect_others {
-            others_due = config.interval;
+            until_other_gc = config.interval;
         }
         if let Err(error) = collect_selected(&server, AgePolicy::Configured, collect_jobs, collect_others).await {
             tracing::warn!(%error, "garbage collection failed; retrying at the next interval");
@@ -102,7 +102,7 @@ async fn collect_selected(
     ];
     for (_, find, recheck) in steps.into_iter().filter(|(is_selected, ..)| *is_selected) {
         let state = server.state();
-        let commands = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
+        let commands = server.runtime().blocking_pool.run(move || find(&state, &cutoffs)).await;
         for command in commands.map_err(|error| crate::error::EndpointError::server_error(error.to_string()))? {
             let state_before = server.state();
             let command = recheck(&state_before, command);

@@ -103,13 +103,13 @@ fn step(server: &Server, contact: PeerContact, now: Time) -> Vec<NodeId> {
         let task_server = server.clone();
         server.leader_tasks().spawn(TaskKind::LeaderLoop, async move {
             let server = task_server;
-            let verdict = probe::probe_node(&server, id).await;
+            let probe_result = probe::probe_node(&server, id).await;
             let (state, now) = (server.state(), server.now());
             let heartbeats = &server.config().heartbeats;
             let grace_period =
                 state.node(id).map_or(heartbeats.grace, |node| liveness::grace_period(node, heartbeats, now));
-            tracing::debug!(node = %id, ?verdict, "probed a suspect node");
-            server.liveness().suspects().record_probe(id, verdict, grace_period, server.monotonic_now());
+            tracing::debug!(node = %id, ?probe_result, "probed a suspect node");
+            server.liveness().suspects().record_probe(id, probe_result, grace_period, server.monotonic_now());
             server.liveness_wake().notify_one();
         });
     }

@@ -45,7 +45,7 @@ pub(crate) async fn follow_leadership(server: Server) {
 /// Stops the leader's loops and clears the leader-only state.
 async fn revoke_leadership(server: &Server, leader_tasks: &Tasks) {
     leader_tasks.shutdown().await;
-    server.queue().clear();
+    server.eval_queue().clear();
     server.liveness().clear();
     // A gauge keeps its last value, so this server would keep reporting the queue lengths that it had as leader.
     gauges::update_gauges(server);
@@ -54,7 +54,7 @@ async fn revoke_leadership(server: &Server, leader_tasks: &Tasks) {
 async fn establish_leadership(server: &Server) -> Tasks {
     let leader_tasks = server.new_leader_tasks();
     server.record_leader_seen();
-    server.update_cluster_mode();
+    server.update_single_server_flag();
     while let Err(error) = initialize_cluster(server).await {
         if !server.is_leader_or_transferring() {
             return leader_tasks;
@@ -63,7 +63,7 @@ async fn establish_leadership(server: &Server) -> Tasks {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     warn_of_ignored_defaults(server);
-    let loops = LoopSpawner { server, tasks: &leader_tasks };
+    let loops = LoopSpawner { server, leader_tasks: &leader_tasks };
     loops.start("evaluation-enqueuer", enqueue::watch);
     loops.start("broker-timers", run_timers);
     loops.start("evaluation-outbox", outbox::run);
@@ -94,14 +94,14 @@ async fn establish_leadership(server: &Server) -> Tasks {
 /// Starts the leader's loops for one term.
 struct LoopSpawner<'a> {
     server: &'a Server,
-    tasks: &'a Tasks,
+    leader_tasks: &'a Tasks,
 }
 
 impl LoopSpawner<'_> {
     /// Every leader loop begins by reading the state, so one that ends is restarted.
     fn start<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: fn(Server) -> F) {
         let server = self.server.clone();
-        self.tasks.spawn_restarting(TaskKind::LeaderLoop, name, move || run(server.clone()));
+        self.leader_tasks.spawn_restarting(TaskKind::LeaderLoop, name, move || run(server.clone()));
     }
 }
 
@@ -123,7 +123,7 @@ pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::SavedK
 
 /// Writes whatever a cluster still lacks: its ID, the scheduler and Autopilot configurations, and a root key.
 async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
-    server.barrier().await?;
+    server.read_barrier().await?;
     let state = server.state();
     let now = server.runtime().clock.now();
     if state.cluster_id().is_none() {
@@ -169,13 +169,13 @@ async fn evaluate_down_nodes_once(server: Server) {
 }
 
 async fn run_timers(server: Server) {
-    server.queue().run_timers().await;
+    server.eval_queue().run_timers().await;
 }
 
 async fn unblock_conflicts(server: Server) {
     loop {
         tokio::time::sleep(CONFLICT_RETRY_INTERVAL).await;
-        server.queue().unblock_conflicts();
+        server.eval_queue().unblock_conflicts();
     }
 }
 

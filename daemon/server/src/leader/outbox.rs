@@ -16,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Commits outbox entries as they arrive. Never returns.
 pub(super) async fn run(server: Server) {
     loop {
-        let entries = server.queue().take_outbox().await;
+        let entries = server.eval_queue().take_outbox().await;
         // The broker has dropped them while they are not yet terminal in the state, so they are stuck until this commit
         // succeeds.
         while let Err(error) = write_once(&server, &entries).await {

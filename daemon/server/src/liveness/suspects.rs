@@ -170,7 +170,7 @@ impl Suspects {
         let may_be_partitioned = contact.in_contact < contact.other_voters
             && recent_failures >= MIN_MASS_FAILURE
             && recent_failures * 3 > cluster_size;
-        let mut released = Vec::new();
+        let mut to_mark_down = Vec::new();
         while let Some(&(failed_at, id)) = self.dead_queue.front() {
             if tokens < 1.0 || (may_be_partitioned && failed_at.plus(grace_period) > now) {
                 break;
@@ -178,10 +178,10 @@ impl Suspects {
             tokens -= 1.0;
             self.dead_queue.pop_front();
             self.phases.remove(&id);
-            released.push(id);
+            to_mark_down.push(id);
         }
         self.token_bucket = Some((tokens, now));
-        released
+        to_mark_down
     }
 
     /// Postpones every deadline after this process was stalled.

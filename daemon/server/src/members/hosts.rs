@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nomadd_gossip::hosts::{
-    ADDRESS_ATTRIBUTE, ADDRESS_TAG, Credentials, PoolCredentials, ServerPush, ServerRecord, WitnessReport, role_name,
-    status_name,
+    ADDRESS_ATTRIBUTE, ADDRESS_TAG, NodeCredentials, PoolCredentials, ServerPush, ServerRecord, WitnessReport,
+    role_name, status_name,
 };
 use nomadd_gossip::{Keyring, Member, Status};
 use nomadd_model::{Bytes, Host, Node, NodeId, NodeStatus, SecretId};
@@ -37,7 +37,7 @@ pub fn refresh_credentials(server: &Server) -> PoolCredentials {
         .and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok());
     let verify_keys = key_pair.iter().map(|key_pair| Bytes(key_pair.public_key().as_ref().to_vec())).collect();
     let (config, id) = (server.config(), server.raft().id().to_string());
-    let record = gossip.and_then(|gossip| pool_address(&gossip.local())).and_then(|address| {
+    let record = gossip.and_then(|gossip| host_pool_address(&gossip.local())).and_then(|address| {
         let sign = |message: &[u8]| Some(key_pair.as_ref()?.sign(message).as_ref().to_vec());
         ServerRecord::signed(&config.region, &id, address, &config.rpc_address, sign)
     });
@@ -55,7 +55,7 @@ pub fn refresh_credentials(server: &Server) -> PoolCredentials {
 pub fn seeds(server: &Server) -> Vec<SocketAddr> {
     let servers = servers_of_region(server).into_iter().filter(|member| member.status == Status::Alive);
     let mut seeds: Vec<SocketAddr> =
-        servers.filter_map(|member| pool_address(&member)).take(MAX_SEEDS_PER_ROLE).collect();
+        servers.filter_map(|member| host_pool_address(&member)).take(MAX_SEEDS_PER_ROLE).collect();
     let state = server.state();
     let start = server.runtime().random.next_u64() as usize % state.nodes().count().max(1);
     let nodes = state.nodes().skip(start).chain(state.nodes().take(start));
@@ -158,7 +158,7 @@ pub(crate) fn subscribe(server: &Server, request: &[u8], updates: mpsc::Sender<V
     Ok(())
 }
 
-fn authenticate(server: &Server, Credentials { node, secret }: Credentials) -> Result<NodeId, RpcError> {
+fn authenticate(server: &Server, NodeCredentials { node, secret }: NodeCredentials) -> Result<NodeId, RpcError> {
     match server.state().node_secret(node) {
         Some(stored) if stored == SecretId(secret) => Ok(node),
         Some(_) => Err(RpcError::Refused(format!("the secret of node {node} does not match"))),
@@ -173,7 +173,7 @@ fn servers_of_region(server: &Server) -> Vec<Member> {
     members
 }
 
-fn pool_address(member: &Member) -> Option<SocketAddr> {
+fn host_pool_address(member: &Member) -> Option<SocketAddr> {
     member.tags.get(ADDRESS_TAG)?.parse().ok()
 }
 

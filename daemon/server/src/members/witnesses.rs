@@ -211,7 +211,7 @@ fn is_unreachable(observations: &[Observation]) -> bool {
 
 fn probe_spec(address: SocketAddr, attempt_offsets: &[Duration], timeout: Duration) -> Probe {
     let millis = |duration: &Duration| u16::try_from(duration.as_millis()).unwrap_or(u16::MAX);
-    Probe { address, attempts_ms: attempt_offsets.iter().map(millis).collect(), timeout_ms: millis(&timeout) }
+    Probe { address, attempt_delays_ms: attempt_offsets.iter().map(millis).collect(), timeout_ms: millis(&timeout) }
 }
 
 #[cfg(test)]

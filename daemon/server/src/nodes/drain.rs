@@ -57,7 +57,7 @@ pub async fn drain(
     let is_forced = strategy.as_ref().is_some_and(|strategy| strategy.deadline.0 < 0);
     let force_stop = allocations::force_stop_flag(&state).filter(|_| is_forced);
     let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };
-    let force_stop_command = allocations::mark_stopping(state.allocations_by_node(id), &transition);
+    let force_stop_command = allocations::transition_stopping_allocations(state.allocations_by_node(id), &transition);
     let status = if strategy.is_some() { DrainStatus::Draining } else { DrainStatus::Canceled };
     let last_drain =
         message.map(|_| drain_metadata(node, strategy.as_ref(), status, now)).map(|metadata| DrainMetadata {

@@ -156,10 +156,10 @@ impl Inboxes {
     }
 
     /// Delivers changes to the inboxes of their nodes.
-    fn deliver(&self, assigned: &[(NodeId, AllocationId)]) {
+    fn deliver(&self, changed_allocations: &[(NodeId, AllocationId)]) {
         let by_node = self.lock();
         let mut changes = 0;
-        for node_changes in assigned.chunk_by(|a, b| a.0 == b.0) {
+        for node_changes in changed_allocations.chunk_by(|a, b| a.0 == b.0) {
             let Some((node, _)) = node_changes.first() else { continue };
             for inbox in by_node.get(node).into_iter().flatten() {
                 inbox.deliver(node_changes.iter().map(|(_, id)| *id));

@@ -11,8 +11,8 @@ use nomadd_model::{Duration as SignedDuration, Node, NodeId, NodeStatus};
 use nomadd_raft::PeerHealth;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Link, LinkEnd, Method, NodeConnectionRequest, NodeConnectionResponse, NodeUnresponsiveRequest,
-    Reachability, RpcError,
+    Acknowledged, Link, LinkCloseReason, Method, NodeConnectionRequest, NodeConnectionResponse,
+    NodeUnresponsiveRequest, Reachability, RpcError,
 };
 use nomadd_runtime::TaskKind;
 
@@ -65,14 +65,17 @@ pub(crate) async fn watch(server: Server) {
             tracing::debug!(node = %unresponsive.node, idle_time = ?unresponsive.idle_time, end = ?unresponsive.end, "node missed its keepalives");
             let request = NodeUnresponsiveRequest {
                 node_id: unresponsive.node,
-                last_contact: server.now().plus(SignedDuration(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),
+                last_contact: server
+                    .now()
+                    .plus(SignedDuration(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),
                 // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
                 // the grace period, unless the hosts that could reach its gossip port (its observers, see `witnesses`)
                 // cannot reach it either.
-                closed: unresponsive.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(unresponsive.node),
+                closed: unresponsive.end == Some(LinkCloseReason::Closed)
+                    || !server.streams().is_reachable(unresponsive.node),
             };
             if request.closed
-                && unresponsive.end != Some(LinkEnd::Closed)
+                && unresponsive.end != Some(LinkCloseReason::Closed)
                 && server.witnesses().has_observers(unresponsive.node)
             {
                 let (server, confirmed) =
@@ -171,8 +174,8 @@ pub(crate) async fn handle_stream_end(server: &Server, node: NodeId, stream_id: 
         return;
     }
     // If the connection stays open, the node has only closed the stream to move to another server.
-    if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.wait_for_end()).await {
-        let idle_time = if end == LinkEnd::Unresponsive { link.idle_time() } else { Duration::ZERO };
+    if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.wait_for_close()).await {
+        let idle_time = if end == LinkCloseReason::Unresponsive { link.idle_time() } else { Duration::ZERO };
         server.streams().record_disconnect(node, end, idle_time);
     }
 }

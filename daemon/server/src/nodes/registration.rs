@@ -185,11 +185,11 @@ fn needs_evaluation(old: Option<&Node>, new: &Node) -> bool {
                 || old.host_volumes != new.host_volumes
                 || old.node_resources.node_networks != new.node_resources.node_networks
                 || old.meta != new.meta
-                || !healthy_plugins(old).eq(healthy_plugins(new))
+                || !healthy_csi_plugins(old).eq(healthy_csi_plugins(new))
         }
     }
 }
 
-fn healthy_plugins(node: &Node) -> impl Iterator<Item = &String> {
+fn healthy_csi_plugins(node: &Node) -> impl Iterator<Item = &String> {
     node.csi_node_plugins.iter().chain(&node.csi_controller_plugins).filter(|(_, info)| info.healthy).map(|(id, _)| id)
 }

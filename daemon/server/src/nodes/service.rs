@@ -89,7 +89,7 @@ impl Service for NodeService {
                 let has_unknown_allocation = updates.iter().any(|update| state.allocation(update.id).is_none());
                 drop(state);
                 if has_unknown_allocation {
-                    self.0.barrier().await.map_err(rpc_error)?;
+                    self.0.read_barrier().await.map_err(rpc_error)?;
                 }
                 let report = NodeReport { node_id, updates, sequence };
                 // Decide this before the commit: the report proves nothing about a node that went down during it.
@@ -99,7 +99,7 @@ impl Service for NodeService {
                 if has_services {
                     self.0.await_command_set(CommandSet::SECOND).await;
                 }
-                let CommittedReport { index, is_downgraded } =
+                let CommittedReport { index, services_omitted } =
                     self.0.client_updates().write(report).await.map_err(rpc_error)?;
                 if has_reconnected {
                     // Only after the commit, or finished work would run again because the node became ready first.
@@ -108,7 +108,7 @@ impl Service for NodeService {
                 encode(&NodeAllocationUpdateResponse {
                     index,
                     last_sequence: self.0.state().last_update_sequence(node_id),
-                    services_deferred: has_services && is_downgraded,
+                    services_deferred: has_services && services_omitted,
                 })?
             }
             Method::VolumeClaim => {

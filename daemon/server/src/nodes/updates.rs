@@ -41,7 +41,7 @@ impl NodeReport {
 pub(crate) struct CommittedReport {
     pub(crate) index: u64,
     /// Whether its services were left out, because some server cannot apply them yet.
-    pub(crate) is_downgraded: bool,
+    pub(crate) services_omitted: bool,
 }
 
 /// Writes reports.
@@ -68,7 +68,7 @@ impl BatchWriter for ClientUpdateWriter {
     fn command(&mut self, items: Vec<NodeReport>) -> (Command, Self::Metadata) {
         let count = items.len();
         let state = self.raft.state();
-        let is_downgraded = state.command_set() < CommandSet::SECOND;
+        let uses_first_command_set = state.command_set() < CommandSet::SECOND;
         let mut triggers = BTreeMap::new();
         let mut updates: Vec<AllocationClientUpdate> = Vec::new();
         for report in items {
@@ -87,7 +87,7 @@ impl BatchWriter for ClientUpdateWriter {
                     triggers.entry(NamespacedKey::new(&stored.namespace, &stored.job_id)).or_insert(trigger);
                 }
                 let mut update = to_client_update(stored, update, sequence);
-                if is_downgraded {
+                if uses_first_command_set {
                     update.downgrade();
                 }
                 // An earlier update in this batch may change the allocation, so this one is no duplicate.
@@ -102,11 +102,14 @@ impl BatchWriter for ClientUpdateWriter {
                 evaluation::for_job_key(&state, &key, trigger, evaluation::new_id(&self.runtime.random))
             })
             .collect();
-        (Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations }), (count, is_downgraded))
+        (
+            Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations }),
+            (count, uses_first_command_set),
+        )
     }
 
-    fn outputs(&mut self, index: u64, _: Response, (count, is_downgraded): Self::Metadata) -> Vec<CommittedReport> {
-        vec![CommittedReport { index, is_downgraded }; count]
+    fn outputs(&mut self, index: u64, _: Response, (count, services_omitted): Self::Metadata) -> Vec<CommittedReport> {
+        vec![CommittedReport { index, services_omitted }; count]
     }
 }
 

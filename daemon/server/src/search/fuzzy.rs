@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{FuzzyMatch, FuzzySearchRequest, FuzzySearchResponse, Job};
 use nomadd_state::State;
 
-use super::{Scope, VisibilityFilter, parse_contexts, search_context, storage_objects};
+use super::{SearchFilter, VisibilityFilter, parse_contexts, search_context, storage_objects};
 use crate::config::SearchConfig;
 use crate::error::{EndpointError, EndpointResult};
 
@@ -68,21 +68,21 @@ pub fn fuzzy_with_config(
     let mut found = Matches::default();
     let mut response = FuzzySearchResponse::default();
     for context in contexts {
-        let filter = Scope { context, namespace, visible };
-        let is_in_scope = |object_namespace: &str| filter.contains(object_namespace, "");
+        let filter = SearchFilter { context, namespace, visible };
+        let is_searched = |object_namespace: &str| filter.contains(object_namespace, "");
         match context {
             "jobs" => state
                 .jobs()
-                .filter(|job| is_in_scope(&job.namespace))
+                .filter(|job| is_searched(&job.namespace))
                 .for_each(|job| search_job(&mut found, job, &needle)),
             "nodes" => {
-                for node in state.nodes().filter(|_| is_in_scope("")) {
+                for node in state.nodes().filter(|_| is_searched("")) {
                     found.add_if_matching("nodes", &node.name, &needle, &[&node.id.to_string()]);
                     found.add_if_matching("classes", &node.node_class, &needle, &[&node.id.to_string()]);
                 }
             }
             "allocs" => {
-                for allocation in state.allocations().filter(|allocation| is_in_scope(&allocation.namespace)) {
+                for allocation in state.allocations().filter(|allocation| is_searched(&allocation.namespace)) {
                     let id = allocation.id.to_string();
                     found.add_if_matching("allocs", &allocation.name, &needle, &[&allocation.namespace, &id]);
                 }

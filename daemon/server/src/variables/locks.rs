@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nomadd_model::{Duration, ObjectId, SecretMap, Time, Variable, VariableLock, VariableMetadata};
 use nomadd_state::{Command, State, Table, VariableLockAcquire, VariableLockRelease, WatchKey};
 
-use super::{WriteOutcome, conflict_outcome, lock_id, owner, validate, write};
+use super::{WriteOutcome, conflict_outcome, encryption_context, lock_id, validate, write};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
@@ -20,7 +20,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The time of each lock's last renewal, by lock ID, on the monotonic clock.
 #[derive(Debug, Default)]
-pub(crate) struct Renewals(Mutex<Timers>);
+pub(crate) struct LockRenewals(Mutex<Timers>);
 
 #[derive(Debug, Default)]
 struct Timers {
@@ -28,9 +28,9 @@ struct Timers {
     renewed_at: BTreeMap<String, Time>,
 }
 
-impl Renewals {
+impl LockRenewals {
     /// The timers of the current leadership term.
-    fn lock_timers(server: &Server) -> MutexGuard<'_, Timers> {
+    fn current_timers(server: &Server) -> MutexGuard<'_, Timers> {
         let term = server.raft().leadership().borrow().term;
         let mut timers = server.lock_renewals().0.lock().unwrap_or_else(PoisonError::into_inner);
         if timers.term != term {
@@ -81,7 +81,7 @@ pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) 
     let items = if request.items.is_empty() {
         None
     } else {
-        Some(keyring::encrypt(server, owner(&request), &request.items).await?)
+        Some(keyring::encrypt(server, encryption_context(&request), &request.items).await?)
     };
     let acquire = VariableLockAcquire { namespace: request.namespace.clone(), path: request.path.clone(), items, lock };
     write(server, Command::VariableLockAcquire(acquire), request).await
@@ -105,12 +105,12 @@ pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) 
 pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<WriteOutcome> {
     require_lock_id(&request)?;
     // A deposed leader must not confirm a lock that its successor may release.
-    server.barrier().await?;
+    server.read_barrier().await?;
     let state = server.state();
     let stored = state.variable(&request.namespace, &request.path);
     let meta = &stored.ok_or_else(|| EndpointError::not_found("variable doesn't exist"))?.meta;
     let is_renewed = meta.lock.as_ref().filter(|lock| *lock_id(&request) == *lock.id).is_some_and(|lock| {
-        let mut timers = Renewals::lock_timers(server);
+        let mut timers = LockRenewals::current_timers(server);
         let now = server.monotonic_now();
         let in_time = now < timers.deadlines(lock, now).0;
         if in_time {
@@ -128,7 +128,8 @@ pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) ->
 pub(crate) async fn release_expired_locks(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::Variables)]);
     loop {
-        let (expired, next) = Renewals::lock_timers(&server).find_expired(&server.state(), server.monotonic_now());
+        let (expired, next) =
+            LockRenewals::current_timers(&server).find_expired(&server.state(), server.monotonic_now());
         let mut sleep_time = next.map_or(IDLE_INTERVAL, |next| next.since(server.monotonic_now()));
         for release in expired {
             if let Err(error) = server.propose(Command::VariableLockRelease(release)).await {

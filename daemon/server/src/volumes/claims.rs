@@ -53,10 +53,10 @@ pub(crate) async fn claim(
 /// Records that an authenticated node has unpublished a volume. The leader's `reconciler` loop finishes the release.
 pub(crate) async fn release(server: &Server, request: VolumeReleaseRequest) -> VolumeResult<u64> {
     let VolumeReleaseRequest { node_id, alloc_id, namespace, volume_id, secret: _ } = request;
-    server.barrier().await.map_err(retryable_error)?;
+    server.read_barrier().await.map_err(retryable_error)?;
     let state = server.state();
     let claim = state.csi_volume(&namespace, &volume_id).and_then(|stored| stored.claim(alloc_id));
-    let Some(claim) = claim.filter(|claim| claim.state != ClaimPhase::NodeDetached) else { return Ok(state.index()) };
+    let Some(claim) = claim.filter(|claim| claim.phase != ClaimPhase::NodeDetached) else { return Ok(state.index()) };
     if claim.node_id != node_id {
         return Err(permanent_error(format!("the claim of allocation {alloc_id} belongs to another node")));
     }
@@ -71,7 +71,7 @@ async fn join_or_start_claim(
     label: SharedStr,
 ) -> VolumeResult<VolumeClaimResponse> {
     // The node may have received the allocation from a server that applied it sooner.
-    server.barrier().await.map_err(retryable_error)?;
+    server.read_barrier().await.map_err(retryable_error)?;
     let (allocation, request) = find_volume_request(server, node, alloc_id, &label)?;
     let key = (alloc_id, label);
     let mut receiver = {
@@ -89,7 +89,7 @@ async fn join_or_start_claim(
     let state = server.state();
     let is_taken = |volume: &CSIVolume| {
         let claim = state.csi_volume(&volume.namespace, &volume.id).and_then(|stored| stored.claim(alloc_id));
-        claim.is_some_and(|claim| claim.state == ClaimPhase::Taken)
+        claim.is_some_and(|claim| claim.phase == ClaimPhase::Taken)
     };
     if !result.volume.as_ref().is_none_or(is_taken) {
         return Err(retryable_error("the claim was released while the volume was being attached"));

@@ -122,7 +122,7 @@ pub async fn detach(
 
 /// Plugins are computed from the nodes and jobs that run them, so one that exists is in use, and an unused one is already gone.
 pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> EndpointResult<u64> {
-    let index = server.barrier().await?;
+    let index = server.read_barrier().await?;
     if server.state().csi_plugin(id).is_some() {
         return Err(EndpointError::server_error(format!(
             "plugin in use: it disappears when the jobs that run {id:?} are stopped"
@@ -150,14 +150,14 @@ async fn create_or_update_all(
         .collect::<EndpointResult<Vec<_>>>()?;
     let task_server = server.clone();
     run_to_completion(server, async move {
-        let (mut index, mut views) = (0, Vec::new());
+        let (mut index, mut api_volumes) = (0, Vec::new());
         for volume in volumes {
             let key = volume_key(&volume.namespace, &volume.id);
             let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
             index = create_or_update(&task_server, volume, origin).await?;
-            views.extend(read(&task_server, &task_server.state(), &key.namespace, &key.id)?);
+            api_volumes.extend(read(&task_server, &task_server.state(), &key.namespace, &key.id)?);
         }
-        Ok((index, views))
+        Ok((index, api_volumes))
     })
     .await
 }
@@ -184,11 +184,11 @@ pub(super) async fn create_or_update(server: &Server, mut volume: CSIVolume, ori
     state.check_csi_volume(&volume).map_err(permanent_error)?;
     drop(state);
     // Encrypted first: if this failed after the plugin's call, its volume would be left without a record.
-    let owner = EncryptionContext::CsiVolume { namespace: &volume.namespace, id: &volume.id };
+    let encryption_context = EncryptionContext::CsiVolume { namespace: &volume.namespace, id: &volume.id };
     let secrets = if volume.secrets.is_empty() {
         None
     } else {
-        Some(keyring::encrypt(server, owner, &volume.secrets).await.map_err(retryable_error)?)
+        Some(keyring::encrypt(server, encryption_context, &volume.secrets).await.map_err(retryable_error)?)
     };
     let plugin_id = volume.plugin_id.clone();
     if old.is_none() && origin == Origin::Create {
@@ -240,7 +240,7 @@ async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> V
     let expanded =
         controller::call(server, &volume.plugin_id, VolumeOperation::Expand { volume: volume.clone() }).await?;
     let volume = CSIVolume { capacity: expanded.capacity, ..volume.clone() };
-    for claim in old.claims.iter().filter(|claim| expanded.node_expansion_required && claim.state == ClaimPhase::Taken)
+    for claim in old.claims.iter().filter(|claim| expanded.node_expansion_required && claim.phase == ClaimPhase::Taken)
     {
         let usage = release::volume_usage(claim, &volume);
         let operation = VolumeOperation::NodeExpand { volume: volume.clone(), alloc_id: claim.alloc_id, usage };

@@ -134,7 +134,7 @@ async fn unpublish(server: &Server, claim: &StoredClaim, volume: VolumeResult<CS
 async fn detach(server: &Server, claim: &StoredClaim, volume: VolumeResult<CSIVolume>) -> VolumeResult<ReleaseStep> {
     let volume = volume?;
     // A deposed leader must not detach a volume that its successor has attached again.
-    server.barrier().await.map_err(super::retryable_error)?;
+    server.read_barrier().await.map_err(super::retryable_error)?;
     let plugin_id = volume.plugin_id.clone();
     let operation = VolumeOperation::Detach { volume, external_node_id: claim.external_node_id.clone() };
     controller::call(server, &plugin_id, operation).await?;

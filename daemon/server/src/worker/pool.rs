@@ -34,7 +34,7 @@ impl WorkerConfig {
         if !enabled.iter().any(|name| name == CORE_SCHEDULER) {
             enabled.push(CORE_SCHEDULER.to_owned());
         }
-        Self { count: config.schedulers, enabled }
+        Self { count: config.num_schedulers, enabled }
     }
 
     /// Applies Nomad's rules: the list has `_core` and only known names.
@@ -57,7 +57,7 @@ impl WorkerConfig {
 impl Server {
     /// The current settings of this server's scheduler workers.
     pub fn worker_config(&self) -> WorkerConfig {
-        self.workers().borrow().clone()
+        self.worker_config_sender().borrow().clone()
     }
 
     /// Changes the scheduler workers of this server until it restarts.
@@ -66,14 +66,14 @@ impl Server {
         let config =
             WorkerConfig::try_new(count, enabled).ok_or_else(|| EndpointError::bad_request("Invalid request"))?;
         tracing::info!(count = config.count, enabled = ?config.enabled, "scheduler workers reconfigured");
-        self.workers().send_replace(config.clone());
+        self.worker_config_sender().send_replace(config.clone());
         Ok(config)
     }
 }
 
 /// Calls `spawn` once for each worker slot, as the configured count grows. Never returns.
 pub(crate) async fn spawn_workers(server: &Server, spawn: impl Fn(usize)) {
-    let mut config = server.workers().subscribe();
+    let mut config = server.worker_config_sender().subscribe();
     let mut started = 0;
     loop {
         let count = config.borrow_and_update().count;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nomadd_gossip::hosts::{Credentials, WitnessReport};
+use nomadd_gossip::hosts::{NodeCredentials, WitnessReport};
 use nomadd_model::{
     AclPolicy, AclToken, BootstrapRequest, DataKey, JobRegisterRequest, NodeId, Redacted, TokenRefusal,
 };
@@ -169,7 +169,7 @@ async fn every_node_rpc_requires_the_node_secret() {
     let request =
         encode(&Request { node_id: node.id, node: crate::harness::node(1), secret: NodeSecret([2; 16]) }).unwrap();
     for method in Method::ALL.iter().copied().filter(|method| method.access() == Access::Node) {
-        let credentials = Credentials { node: node.id, secret: [2; 16] };
+        let credentials = NodeCredentials { node: node.id, secret: [2; 16] };
         let request = match method {
             Method::NodeGossip | Method::NodeHosts => encode(&credentials).unwrap(),
             Method::NodeWitness => encode(&WitnessReport { credentials, id: 1, result: None }).unwrap(),
@@ -193,9 +193,9 @@ async fn only_a_management_token_registers_while_registrations_are_rejected() {
     let host =
         TestHost::start(|config| (config.acl.enabled, config.scheduler.reject_job_registration) = (true, true)).await;
     host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
-    let (_, root) = acl::bootstrap(&host.server, BootstrapRequest::default()).await.unwrap();
+    let (_, management) = acl::bootstrap(&host.server, BootstrapRequest::default()).await.unwrap();
     let client = token_with_policy(&host, "p", "namespace \"*\" { policy = \"write\" }").await;
-    for (token, status) in [(client, Some(403)), (root, None)] {
+    for (token, status) in [(client, Some(403)), (management, None)] {
         let request = JobRegisterRequest { job: Some(job("web", |_| ())), ..JobRegisterRequest::default() };
         let outcome = jobs::register(&host.server, &Caller::with_token(&token.secret_id), request).await;
         assert_eq!(outcome.err().map(|error| error.status), status);

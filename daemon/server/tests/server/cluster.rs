@@ -14,7 +14,7 @@ use nomadd_server::{Caller, operator};
 use crate::harness::TestHost;
 use crate::root_keys::{SECRET, host_with_snapshot};
 use crate::storage::{ControllerAttach, FakeStorageNode};
-use crate::variables::{put, read_value};
+use crate::variables::{put_variable, read_value};
 use crate::volumes::{register_and_claim, wait_for_no_claims};
 
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ async fn start_cluster() -> Vec<TestHost> {
             raft_config.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
         };
         let configure_server = |config: &mut nomadd_server::Config| {
-            (config.dialer, config.schedulers) = (Some(Arc::clone(&network) as _), 0)
+            (config.dialer, config.num_schedulers) = (Some(Arc::clone(&network) as _), 0)
         };
         let host =
             TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), configure_raft, configure_server).await;
@@ -80,7 +80,7 @@ async fn a_snapshot_and_its_keys_restore_a_variable_on_new_servers() {
     assert!(keyring::list(leader).iter().all(|report| report.decrypt_error.is_none()));
 
     let (_, rotated) = keyring::rotate(leader, caller, Rotation::NewKey).await.unwrap();
-    put(&hosts[0], "new", "value").await;
+    put_variable(&hosts[0], "new", "value").await;
     assert!(
         leader.state().root_key(rotated.key_id).unwrap().wrapped_keys.len() >= 2,
         "a quorum has the key before it is used"

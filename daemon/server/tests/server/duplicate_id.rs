@@ -18,8 +18,8 @@ use crate::harness::{Behaviour, FakeNode, TestHost, job, node, running_count};
 
 /// The timeout for one message.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const FIRST: &str = "10.0.0.1:4646";
-const SECOND: &str = "10.0.0.2:4646";
+const FIRST_ADDRESS: &str = "10.0.0.1:4646";
+const SECOND_ADDRESS: &str = "10.0.0.2:4646";
 
 /// The node on a host with this address and its own MAC address.
 fn node_with_address(address: &str) -> Node {
@@ -49,19 +49,19 @@ async fn next_message(updates: &mut Updates) -> Option<NodeAllocations> {
 async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is_not() {
     let host = TestHost::start(|_| ()).await;
     let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    fake_node.register(node_with_address(FIRST)).await;
+    fake_node.register(node_with_address(FIRST_ADDRESS)).await;
     let connection = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let control = encode(&NodeControlRequest { node_id: fake_node.id, secret: fake_node.secret }).unwrap();
     let stream = connection.subscribe(Method::NodeControl, control).await.unwrap();
 
-    let clone_request = NodeRegisterRequest { node: node_with_address(SECOND), secret: fake_node.secret };
+    let clone_request = NodeRegisterRequest { node: node_with_address(SECOND_ADDRESS), secret: fake_node.secret };
     let response = call::<_, NodeRegisterResponse>(&connection, Method::NodeRegister, &clone_request).await;
     let reason = response.unwrap_err().to_string();
-    for part in ["refused", FIRST, SECOND, "copied", "DATA_DIR/client/node"] {
+    for part in ["refused", FIRST_ADDRESS, SECOND_ADDRESS, "copied", "DATA_DIR/client/node"] {
         assert!(reason.contains(part), "{reason}");
     }
-    assert_eq!(host.server.state().node(fake_node.id).unwrap().http_addr, FIRST);
-    fake_node.register(node_with_address(FIRST)).await;
+    assert_eq!(host.server.state().node(fake_node.id).unwrap().http_addr, FIRST_ADDRESS);
+    fake_node.register(node_with_address(FIRST_ADDRESS)).await;
 
     drop(stream);
     let disconnected = async {
@@ -70,25 +70,25 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
         }
     };
     tokio::time::timeout(TIMEOUT, disconnected).await.unwrap();
-    fake_node.register(node_with_address(SECOND)).await;
-    assert_eq!(host.server.state().node(fake_node.id).unwrap().http_addr, SECOND);
+    fake_node.register(node_with_address(SECOND_ADDRESS)).await;
+    assert_eq!(host.server.state().node(fake_node.id).unwrap().http_addr, SECOND_ADDRESS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_superseded_agent_receives_no_allocations() {
     let host = TestHost::start(|_| ()).await;
     let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    fake_node.register(node_with_address(FIRST)).await;
-    let mut old_stream = subscribe(&host, &fake_node, FIRST).await.unwrap();
+    fake_node.register(node_with_address(FIRST_ADDRESS)).await;
+    let mut old_stream = subscribe(&host, &fake_node, FIRST_ADDRESS).await.unwrap();
     assert!(next_message(&mut old_stream).await.unwrap().full);
 
-    fake_node.register(node_with_address(SECOND)).await;
+    fake_node.register(node_with_address(SECOND_ADDRESS)).await;
     host.register_job(job("web", |_| ())).await;
     assert_eq!(next_message(&mut old_stream).await, None, "the stream ends without sending the job");
     host.wait_until("the job runs", |state| (running_count(state, "web") == 1).then_some(())).await;
-    let rejected = subscribe(&host, &fake_node, FIRST).await;
+    let rejected = subscribe(&host, &fake_node, FIRST_ADDRESS).await;
     assert!(matches!(rejected, Err(RpcError::Refused(_))), "{rejected:?}");
-    let mut new_stream = subscribe(&host, &fake_node, SECOND).await.unwrap();
+    let mut new_stream = subscribe(&host, &fake_node, SECOND_ADDRESS).await.unwrap();
     assert_eq!(next_message(&mut new_stream).await.unwrap().changed.len(), 1);
 }
 
@@ -96,17 +96,17 @@ async fn a_superseded_agent_receives_no_allocations() {
 async fn a_node_with_another_address_in_a_restored_state_must_reregister() {
     let host = TestHost::start(|_| ()).await;
     let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    fake_node.register(node_with_address(FIRST)).await;
+    fake_node.register(node_with_address(FIRST_ADDRESS)).await;
     let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
-    fake_node.register(node_with_address(SECOND)).await;
-    let mut updates = subscribe(&host, &fake_node, SECOND).await.unwrap();
+    fake_node.register(node_with_address(SECOND_ADDRESS)).await;
+    let mut updates = subscribe(&host, &fake_node, SECOND_ADDRESS).await.unwrap();
     assert!(next_message(&mut updates).await.unwrap().full);
 
     operator::restore_snapshot(&host.server, &caller, std::fs::File::open(&path).unwrap()).await.unwrap();
     assert_eq!(next_message(&mut updates).await, None, "the stream ends even without changes");
-    let rejected = subscribe(&host, &fake_node, SECOND).await;
+    let rejected = subscribe(&host, &fake_node, SECOND_ADDRESS).await;
     assert!(matches!(rejected, Err(RpcError::Refused(_))), "{rejected:?}");
-    fake_node.register(node_with_address(SECOND)).await;
-    subscribe(&host, &fake_node, SECOND).await.unwrap();
+    fake_node.register(node_with_address(SECOND_ADDRESS)).await;
+    subscribe(&host, &fake_node, SECOND_ADDRESS).await.unwrap();
 }

@@ -207,7 +207,7 @@ pub struct FakeNode {
     pub id: NodeId,
     pub secret: NodeSecret,
     pub connection: Arc<dyn Connection>,
-    tasks: nomadd_runtime::Tasks,
+    async_tasks: nomadd_runtime::Tasks,
     behaviour: Arc<Mutex<Behaviour>>,
 }
 
@@ -241,12 +241,12 @@ impl FakeNode {
             id: node.id,
             secret: NodeSecret([number; 16]),
             connection: Arc::clone(&host.connection),
-            tasks: host.runtime.tasks.child(),
+            async_tasks: host.runtime.tasks.child(),
             behaviour: Arc::new(Mutex::new(behaviour)),
         };
         fake.register(node).await;
-        fake.tasks.spawn(TaskKind::ClientLoop, fake.handle().run());
-        fake.tasks.spawn(TaskKind::ClientStream, fake.handle().send_heartbeats());
+        fake.async_tasks.spawn(TaskKind::ClientLoop, fake.handle().run());
+        fake.async_tasks.spawn(TaskKind::ClientStream, fake.handle().send_heartbeats());
         fake
     }
 
@@ -270,7 +270,7 @@ impl FakeNode {
 
     /// Stops the node's heartbeats and reports.
     pub fn stop(&self) {
-        self.tasks.cancel();
+        self.async_tasks.cancel();
     }
 
     /// Sends one heartbeat.

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use crate::acl::{from_json, start_with_acls};
 use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations};
-use crate::kv::set_request;
-use crate::variables::put;
+use crate::kv::kv_set_request;
+use crate::variables::put_variable;
 
 async fn wait_for_allocation(host: &TestHost, job: &str) -> AllocationId {
     host.wait_until("the allocation is placed", |state| live_allocations(state, job).first().map(|found| found.id))
@@ -112,10 +112,10 @@ async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
     host.register_job(job("web", |_| ())).await;
     let allocation = wait_for_allocation(&host, "web").await;
     let other_node = FakeNode::start(&host, 2, Behaviour::Run).await;
-    put(&host, "nomad/jobs/web", "own").await;
-    put(&host, "nomad/jobs/db", "foreign").await;
+    put_variable(&host, "nomad/jobs/web", "own").await;
+    put_variable(&host, "nomad/jobs/db", "foreign").await;
     for key in ["web/a", "db/a"] {
-        kv::write(&host.server, set_request(key, "1")).await.unwrap();
+        kv::write(&host.server, kv_set_request(key, "1")).await.unwrap();
     }
     let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
     let workload = DataKey::Workload { allocation, task: "t".into() };

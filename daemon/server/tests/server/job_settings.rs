@@ -14,7 +14,7 @@ fn scale_to(count: i64) -> ScalingRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_max_count_bounds_registration_and_scaling() {
-    let host = TestHost::start(|config| (config.job_max_count, config.schedulers) = (60_000, 0)).await;
+    let host = TestHost::start(|config| (config.job_max_count, config.num_schedulers) = (60_000, 0)).await;
     let with_count = |count: i64| Some(job("web", |job| job["TaskGroups"][0]["Count"] = count.into()));
     let request = |count| JobRegisterRequest { job: with_count(count), ..JobRegisterRequest::default() };
     let (server, caller) = (&host.server, &Caller::anonymous());
@@ -29,7 +29,7 @@ async fn job_max_count_bounds_registration_and_scaling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_start_and_scale_keep_the_source_and_a_changed_job_does_not() {
-    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let host = TestHost::start(|config| config.num_schedulers = 0).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let submission = Some(JobSubmission { source: "job \"web\" {}".to_owned(), ..JobSubmission::default() });
     let request = JobRegisterRequest { job: Some(job("web", |_| ())), submission, ..JobRegisterRequest::default() };

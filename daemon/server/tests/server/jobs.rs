@@ -85,7 +85,7 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     let host = TestHost::start(|config| {
-        config.schedulers = 0;
+        config.num_schedulers = 0;
         config.broker.delivery_limit = 1;
     })
     .await;
@@ -120,7 +120,7 @@ async fn dequeue(leader: &InProcess) -> EvaluationDequeueResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_result_of_a_stale_delivery_is_not_written() {
-    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let host = TestHost::start(|config| config.num_schedulers = 0).await;
     let id = host.register_job(job("web", |_| ())).await.eval_id;
     let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;

@@ -8,7 +8,7 @@ use nomadd_server::{Caller, acl, kv};
 
 use crate::acl::{start_with_acls, token_with_policy};
 
-pub fn set_request(key: &str, value: &str) -> KvWrite {
+pub fn kv_set_request(key: &str, value: &str) -> KvWrite {
     KvWrite { key: key.into(), value: Redacted(Bytes(value.into())), ..KvWrite::default() }
 }
 
@@ -16,14 +16,14 @@ pub fn set_request(key: &str, value: &str) -> KvWrite {
 async fn a_value_is_stored_encrypted_and_survives_a_full_rotation() {
     let host = start_with_acls().await;
     let server = &host.server;
-    let (index, _) = kv::write(server, set_request("app/db", "hunter2")).await.unwrap();
-    assert!(!kv::write(server, KvWrite { cas: Some(0), ..set_request("app/db", "lost") }).await.unwrap().1);
-    assert!(kv::write(server, KvWrite { cas: Some(index), ..set_request("app/db", "hunter3") }).await.unwrap().1);
+    let (index, _) = kv::write(server, kv_set_request("app/db", "hunter2")).await.unwrap();
+    assert!(!kv::write(server, KvWrite { cas: Some(0), ..kv_set_request("app/db", "lost") }).await.unwrap().1);
+    assert!(kv::write(server, KvWrite { cas: Some(index), ..kv_set_request("app/db", "hunter3") }).await.unwrap().1);
     assert_eq!(
-        kv::write(server, set_request("big", &"x".repeat(MAX_KV_VALUE_BYTES + 1))).await.unwrap_err().status,
+        kv::write(server, kv_set_request("big", &"x".repeat(MAX_KV_VALUE_BYTES + 1))).await.unwrap_err().status,
         413
     );
-    assert_eq!(kv::write(server, set_request("", "x")).await.unwrap_err().status, 400);
+    assert_eq!(kv::write(server, kv_set_request("", "x")).await.unwrap_err().status, 400);
     let stored = server.state().kv("app/db").unwrap().value.clone();
     assert!(!stored.data.0.windows(6).any(|window| window == b"hunter"));
 
@@ -43,20 +43,20 @@ async fn a_value_is_stored_encrypted_and_survives_a_full_rotation() {
 async fn reads_and_writes_are_limited_by_the_callers_token() {
     let host = start_with_acls().await;
     let token = token_with_policy(&host, "app", "kv \"app/*\" { policy = \"write\" }").await;
-    kv::write(&host.server, set_request("other/a", "1")).await.unwrap();
+    kv::write(&host.server, kv_set_request("other/a", "1")).await.unwrap();
     let write = async |write: KvWrite| {
         let request = KvWriteRequest { token: token.secret_id.clone(), write };
         let response: KvWriteResponse = call(&*host.connection, Method::KvWrite, &request).await.unwrap();
         response.error.map(|error| error.status)
     };
-    assert_eq!(write(set_request("other/a", "2")).await, Some(403));
+    assert_eq!(write(kv_set_request("other/a", "2")).await, Some(403));
     assert_eq!(write(KvWrite { operation: KvOperation::DeleteTree, ..KvWrite::default() }).await, Some(403));
 
     let request = KvReadRequest { token: token.secret_id.clone(), key: "".into(), recurse: true };
     let mut tree = host.connection.subscribe(Method::KvRead, encode(&request).unwrap()).await.unwrap();
     let mut next = async || tree.next::<KvReadResponse>().await.unwrap().unwrap();
     assert_eq!(next().await.entries, []);
-    assert_eq!(write(set_request("app/a", "1")).await, None);
+    assert_eq!(write(kv_set_request("app/a", "1")).await, None);
     assert_eq!(next().await.entries.iter().map(|entry| &*entry.key).collect::<Vec<_>>(), ["app/a"]);
     acl::delete_token(&host.server, &token.accessor_id).await.unwrap();
     assert_eq!(next().await.error.unwrap().status, 403);

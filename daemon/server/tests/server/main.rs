@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod acl;
+mod allocation_messages;
 mod auto_revert;
 mod children;
 mod cluster;
@@ -17,7 +18,6 @@ mod jobs;
 mod keyring;
 mod kv;
 mod nodes;
-mod pushes;
 mod restart;
 mod root_keys;
 mod services;

@@ -409,15 +409,15 @@ async fn garbage_collection_removes_only_down_nodes_without_allocations() {
     let caller = Caller::anonymous();
     let (first, second) =
         (FakeNode::start(&host, 1, Behaviour::Run).await, FakeNode::start(&host, 2, Behaviour::Run).await);
-    let pinned = |id: &str, node: u8| {
+    let job_on_node = |id: &str, node: u8| {
         job(id, |job| {
             job["Constraints"] = serde_json::json!([
                 { "LTarget": "${node.unique.name}", "RTarget": format!("node{node}"), "Operand": "=" }
             ]);
         })
     };
-    host.register_job(pinned("one", 1)).await;
-    host.register_job(pinned("two", 2)).await;
+    host.register_job(job_on_node("one", 1)).await;
+    host.register_job(job_on_node("two", 2)).await;
     host.wait_until("both allocations run", |state| {
         (running_count(state, "one") + running_count(state, "two") == 2).then_some(())
     })

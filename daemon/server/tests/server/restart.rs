@@ -11,7 +11,7 @@ use crate::harness::{Behaviour, FakeNode, TestHost, job, running_count};
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_and_blocked_evaluations_are_processed_after_a_restart() {
     // No worker processes evaluations.
-    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let host = TestHost::start(|config| config.num_schedulers = 0).await;
     let pending = host.register_job(job("pending", |_| ())).await;
     let directory = host.stop().await;
     let host = TestHost::open(directory, |_| ()).await;
@@ -41,7 +41,7 @@ async fn a_new_leader_unblocks_evaluations_for_a_node_that_joined_earlier() {
     .await;
     let directory = host.stop().await;
     // The node joins while no worker processes evaluations.
-    let host = TestHost::open(directory, |config| config.schedulers = 0).await;
+    let host = TestHost::open(directory, |config| config.num_schedulers = 0).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let id = node.id;
     host.wait_until("the node is ready", |state| (state.node(id)?.status == NodeStatus::Ready).then_some(())).await;
@@ -53,7 +53,7 @@ async fn a_new_leader_unblocks_evaluations_for_a_node_that_joined_earlier() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_newest_pending_evaluation_of_a_job_is_processed() {
-    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let host = TestHost::start(|config| config.num_schedulers = 0).await;
     let first = host.register_job(job("web", |_| ())).await;
     let second = host.register_job(job("web", |_| ())).await;
     let third = host.register_job(job("web", |_| ())).await;

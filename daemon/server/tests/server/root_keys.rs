@@ -9,14 +9,14 @@ use nomadd_server::operator::{self, MissingKeys};
 
 use crate::harness::TestHost;
 use crate::keyring::contains_bytes;
-use crate::variables::{put, read_value};
+use crate::variables::{put_variable, read_value};
 
 pub const SECRET: &str = "correct-horse-battery-staple";
 
 /// A host with one variable, and its snapshot.
 pub async fn host_with_snapshot() -> (TestHost, PathBuf) {
     let host = TestHost::start(|_| ()).await;
-    put(&host, "db", SECRET).await;
+    put_variable(&host, "db", SECRET).await;
     let path = host.directory().join("saved");
     operator::save_snapshot(&host.server, &Caller::anonymous(), File::create(&path).unwrap()).await.unwrap();
     (host, path)
@@ -25,7 +25,7 @@ pub async fn host_with_snapshot() -> (TestHost, PathBuf) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_is_not_stored_in_plaintext_and_survives_a_restart() {
     let (host, _) = host_with_snapshot().await;
-    put(&host, "findable-path", SECRET).await;
+    put_variable(&host, "findable-path", SECRET).await;
     let directory = host.stop().await;
     assert!(contains_bytes(directory.path(), b"findable-path") && !contains_bytes(directory.path(), SECRET.as_bytes()));
     let host = TestHost::open(directory, |_| ()).await;
@@ -37,9 +37,9 @@ async fn a_value_is_not_stored_in_plaintext_and_survives_a_restart() {
 async fn a_key_can_be_deleted_only_after_a_full_rotation_re_encrypts_its_data() {
     let host = TestHost::start(|_| ()).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
-    let written = put(&host, "db", SECRET).await;
+    let written = put_variable(&host, "db", SECRET).await;
     for number in 0..40 {
-        put(&host, &format!("more/{number}"), "x").await;
+        put_variable(&host, &format!("more/{number}"), "x").await;
     }
     let old = keyring::list(server)[0].meta.key_id;
     assert!(keyring::delete(server, caller, old).await.unwrap_err().message.starts_with("active root key"));
@@ -60,7 +60,7 @@ async fn a_key_can_be_deleted_only_after_a_full_rotation_re_encrypts_its_data() 
 async fn a_restore_without_keys_is_rejected_and_a_forced_one_is_readable_after_the_import() {
     let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
     let new = TestHost::start(|_| ()).await;
-    put(&new, "own", "kept").await;
+    put_variable(&new, "own", "kept").await;
     let error = operator::restore_snapshot(&new.server, caller, File::open(&snapshot).unwrap()).await.unwrap_err();
     assert!(error.status == 400 && error.message.contains("keyring import"), "{error}");
     assert_eq!(read_value(&new, "own").unwrap().as_deref(), Some("kept"));
@@ -69,7 +69,7 @@ async fn a_restore_without_keys_is_rejected_and_a_forced_one_is_readable_after_t
         .unwrap();
     assert!(read_value(&new, "db").unwrap_err().message.contains("lacks root key"));
     assert!(keyring::export(&new.server, caller).unwrap_err().message.contains("incomplete"));
-    put(&new, "later", "works").await;
+    put_variable(&new, "later", "works").await;
 
     let keys = keyring::export(&old.server, caller).unwrap();
     for offset in [0, keys[0].key.0.0.len() - 1] {

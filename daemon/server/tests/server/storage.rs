@@ -88,7 +88,7 @@ impl FakeStorageNode {
         while let Some(message) = control_stream.next().await {
             let NodeControlMessage::Volume { id, operation } = message.unwrap() else { continue };
             let mut outcome = VolumeOutcome::default();
-            let line = match *operation {
+            let description = match *operation {
                 VolumeOperation::Validate { volume } => format!("validate {}", volume.secrets["password"]),
                 VolumeOperation::Create { volume } => {
                     (outcome.external_id, outcome.capacity) =
@@ -113,11 +113,11 @@ impl FakeStorageNode {
                 VolumeOperation::HostDelete { volume } => format!("host-delete {}", volume.name),
                 other => format!("{other:?}"),
             };
-            let failure = self.failure.lock().unwrap().filter(|(name, _)| line.starts_with(name));
+            let failure = self.failure.lock().unwrap().filter(|(name, _)| description.starts_with(name));
             let error =
                 failure.map(|(name, retryable)| VolumeError { message: format!("{name} is broken"), retryable });
             if error.is_none() {
-                self.operations.lock().unwrap().push(line);
+                self.operations.lock().unwrap().push(description);
             }
             let result = NodeVolumeResult {
                 node_id: self.id,

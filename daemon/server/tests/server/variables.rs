@@ -14,7 +14,7 @@ pub fn variable(path: &str, value: &str) -> Variable {
     Variable { namespace: "default".into(), path: path.into(), items, ..Variable::default() }
 }
 
-pub async fn put(host: &TestHost, path: &str, value: &str) -> Variable {
+pub async fn put_variable(host: &TestHost, path: &str, value: &str) -> Variable {
     host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     expect_applied(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
 }
@@ -46,7 +46,7 @@ async fn the_first_write_of_a_new_cluster_can_be_a_variable() {
 async fn a_check_and_set_conflict_returns_the_current_variable() {
     let host = TestHost::start(|_| ()).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
-    let first = put(&host, "app/db", "one").await;
+    let first = put_variable(&host, "app/db", "one").await;
     let stale = variables::put(server, caller, variable("app/db", "two"), Some(0)).await.unwrap();
     assert!(matches!(stale, WriteOutcome::Conflict { current, .. } if current == first));
     let second =
@@ -61,7 +61,7 @@ async fn a_check_and_set_conflict_returns_the_current_variable() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_variables_are_rejected_without_leaking_values() {
     let host = TestHost::start(|_| ()).await;
-    put(&host, "largest", &"s".repeat(MAX_VARIABLE_BYTES - 3)).await;
+    put_variable(&host, "largest", &"s".repeat(MAX_VARIABLE_BYTES - 3)).await;
     for (invalid, expected_message) in [
         (variable("big", &"s".repeat(MAX_VARIABLE_BYTES)), "variables are limited to 64KiB"),
         (variable("a.b", "sssss"), "invalid path \"a.b\""),
@@ -80,7 +80,7 @@ async fn invalid_variables_are_rejected_without_leaking_values() {
 async fn a_lock_is_held_for_twice_its_ttl_plus_its_delay_after_the_last_renewal() {
     let host = TestHost::simulated().await;
     let (server, caller) = (&host.server, &Caller::anonymous());
-    put(&host, "leader", "a").await;
+    put_variable(&host, "leader", "a").await;
     let lock = Some(VariableLock { ttl: "10s".into(), lock_delay: "5s".into(), id: String::new() });
     let request = Variable { lock, items: Redacted::default(), ..variable("leader", "") };
     let locked = expect_applied(variables::acquire_lock(server, caller, request.clone()).await);
@@ -113,8 +113,8 @@ async fn a_node_receives_only_changes_of_its_watched_key() {
     let mut updates = host.connection.subscribe(Method::NodeWatch, request(node.secret)).await.unwrap();
     let mut next = async || updates.next::<DataValue>().await.unwrap().unwrap();
     assert_eq!(next().await.variable, None);
-    put(&host, "other", "x").await;
-    let written = put(&host, "a", "1").await;
+    put_variable(&host, "other", "x").await;
+    let written = put_variable(&host, "a", "1").await;
     assert_eq!(next().await.variable.as_ref(), Some(&written));
     expect_applied(variables::delete(&host.server, &Caller::anonymous(), "default", "a", None).await);
     let deleted = next().await;

@@ -14,7 +14,7 @@ use crate::keyring::contains_bytes;
 use crate::storage::{ControllerAttach, FakeStorageNode, PASSWORD, PLUGIN, csi_request, csi_volume};
 
 fn without_scheduler(config: &mut Config) {
-    config.schedulers = 0;
+    config.num_schedulers = 0;
     config.heartbeats.grace = Duration::from_secs(3600);
 }
 
@@ -145,8 +145,8 @@ async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it
     assert!(!server.state().csi_volume("default", "v").unwrap().deleting);
     node.set_failure(None);
     // This is the state that a leader leaves if it fails during a deletion.
-    let mark = CsiVolumeDeleting { namespace: "default".into(), id: "v".into(), deleting: true };
-    server.raft().propose(Command::CsiVolumeDeleting(mark)).await.unwrap();
+    let deletion_mark = CsiVolumeDeleting { namespace: "default".into(), id: "v".into(), deleting: true };
+    server.raft().propose(Command::CsiVolumeDeleting(deletion_mark)).await.unwrap();
     host.wait_until("the volume is deleted", |state| state.csi_volume("default", "v").is_none().then_some(())).await;
     let mut operations = node.take_operations();
     operations.retain(|line| !line.starts_with("validate"));

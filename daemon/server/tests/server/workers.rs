@@ -11,7 +11,7 @@ async fn wait_until_processed(host: &TestHost, id: EvaluationId) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_can_be_added_and_run_only_the_enabled_schedulers() {
-    let host = TestHost::start(|config| config.schedulers = 0).await;
+    let host = TestHost::start(|config| config.num_schedulers = 0).await;
     let service = host.register_job(job("web", |_| ())).await.eval_id;
     let batch = host.register_job(job("report", |job| job["Type"] = "batch".into())).await.eval_id;
 

@@ -16,7 +16,7 @@ pub fn findings(facts: &Facts) -> impl Iterator<Item = Finding> {
 fn check_modules(facts: &Facts) -> Option<Finding> {
     let names = Some(facts.missing_modules.join(" ")).filter(|names| !names.is_empty())?;
     let message = format!("the kernel lacks the modules {names}: networks of mode \"bridge\" cannot be set up");
-    let repair = match facts.family {
+    let repair = match facts.distro_family {
         DistroFamily::Rpm => format!("dnf install kernel-modules-extra-$(uname -r) && modprobe -a {names}"),
         _ => format!("modprobe -a {names}, or boot a kernel that has them"),
     };
@@ -42,7 +42,12 @@ fn check_firewalld(Firewalld { bridge, zone }: &Firewalld) -> Finding {
 fn check_nft(facts: &Facts) -> Option<Finding> {
     let message = "nft is missing: isolated tasks cannot resolve the names of services";
     facts.lacks_nft.then(|| {
-        Finding::with_repair(Severity::Advice, "nft", message, install_command(facts.family, "nftables", "nftables"))
+        Finding::with_repair(
+            Severity::Advice,
+            "nft",
+            message,
+            install_command(facts.distro_family, "nftables", "nftables"),
+        )
     })
 }
 

@@ -5,9 +5,9 @@ use super::*;
 /// The facts of a healthy host.
 fn healthy_host() -> Facts {
     Facts {
-        family: DistroFamily::Debian,
+        distro_family: DistroFamily::Debian,
         is_root: true,
-        kernel: "6.1.0-18-amd64".to_owned(),
+        kernel_release: "6.1.0-18-amd64".to_owned(),
         has_overlay: true,
         has_seccomp: true,
         has_bridge: true,
@@ -38,10 +38,10 @@ fn failed_checks(change: impl FnOnce(&mut Facts)) -> (u8, String) {
     let mut facts = healthy_host();
     change(&mut facts);
     let findings = run_checks(&facts);
-    let failed = findings.iter().filter(|finding| finding.verdict != Severity::Passed);
+    let failed = findings.iter().filter(|finding| finding.severity != Severity::Passed);
     let line = |finding: &Finding| {
-        let Finding { check, verdict, message, repair } = finding;
-        format!("{verdict:?} {check}: {message} [{}]", repair.as_deref().unwrap_or_default())
+        let Finding { check, severity, message, repair } = finding;
+        format!("{severity:?} {check}: {message} [{}]", repair.as_deref().unwrap_or_default())
     };
     (exit_code(&findings), failed.map(line).collect::<Vec<_>>().join("\n"))
 }
@@ -56,7 +56,10 @@ fn a_healthy_host_passes_all_checks() {
 fn each_problem_comes_with_a_repair() {
     type Change = fn(&mut Facts);
     let cases: &[(Change, &str)] = &[
-        (|facts| facts.kernel = "4.19.0-26-amd64".to_owned(), "Problem kernel: Linux 4.19.0-26-amd64 is too old"),
+        (
+            |facts| facts.kernel_release = "4.19.0-26-amd64".to_owned(),
+            "Problem kernel: Linux 4.19.0-26-amd64 is too old",
+        ),
         (|facts| facts.cgroups = Cgroups::default(), "Problem cgroups: no cgroup hierarchy is mounted"),
         (|facts| facts.cgroups.controllers.retain(|name| name != "memory"), "version 2 without memory"),
         (
@@ -105,10 +108,13 @@ fn each_problem_comes_with_a_repair() {
 fn missing_optional_features_are_advice() {
     type Change = fn(&mut Facts);
     let cases: &[(Change, &str)] = &[
-        (|facts| facts.kernel = "5.10.0-28-amd64".to_owned(), "need 5.12 or later"),
-        (|facts| facts.missing_plugins = vec!["portmap".to_owned()], "[apt-get install containernetworking-plugins]"),
+        (|facts| facts.kernel_release = "5.10.0-28-amd64".to_owned(), "need 5.12 or later"),
         (
-            |facts| (facts.family, facts.missing_plugins) = (DistroFamily::Rpm, vec!["portmap".to_owned()]),
+            |facts| facts.missing_cni_plugins = vec!["portmap".to_owned()],
+            "[apt-get install containernetworking-plugins]",
+        ),
+        (
+            |facts| (facts.distro_family, facts.missing_cni_plugins) = (DistroFamily::Rpm, vec!["portmap".to_owned()]),
             "[dnf install containernetworking-plugins]",
         ),
         (|facts| facts.iptables = None, "[apt-get install iptables]"),
@@ -156,7 +162,7 @@ fn incomplete_checks_are_unknown_and_not_problems() {
     });
     assert_eq!(sync.0, 2);
     let both = failed_checks(|facts| {
-        facts.kernel = "3.10.0".to_owned();
+        facts.kernel_release = "3.10.0".to_owned();
         facts.configuration = Configuration::Unreadable("x".to_owned());
     });
     assert_eq!(both.0, 1, "a problem takes precedence over an incomplete check");
@@ -196,7 +202,7 @@ fn reports_firewalld_missing_modules_and_an_open_api_with_repairs() {
     assert!(firewalld(None).ends_with(repair) && firewalld(Some("public")).ends_with(repair), "{}", firewalld(None));
     assert_eq!(firewalld(Some("trusted")), "");
     let (code, modules) = failed_checks(|facts| {
-        (facts.family, facts.missing_modules) = (DistroFamily::Rpm, vec!["xt_comment", "xt_addrtype"])
+        (facts.distro_family, facts.missing_modules) = (DistroFamily::Rpm, vec!["xt_comment", "xt_addrtype"])
     });
     assert_eq!(code, 0);
     assert!(
@@ -209,5 +215,5 @@ fn reports_firewalld_missing_modules_and_an_open_api_with_repairs() {
         open.starts_with("Advice api: ") && open.contains("0.0.0.0:4646") && open.contains("acl bootstrap"),
         "{open}"
     );
-    assert!(failed_checks(|facts| facts.kernel = "5.8.0".to_owned()).1.contains("5.9 or later is needed"));
+    assert!(failed_checks(|facts| facts.kernel_release = "5.8.0".to_owned()).1.contains("5.9 or later is needed"));
 }

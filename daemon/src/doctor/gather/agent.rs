@@ -96,7 +96,7 @@ pub fn dirs(config: &Config) -> BTreeSet<PathBuf> {
 /// The directories that only the agent writes to. Files of tasks, images and mounts can have any timestamps.
 pub fn state_dirs(config: &Config) -> [PathBuf; 2] {
     let dirs = DataDirs::with_root(config.data_dir.as_deref().unwrap_or(Path::new("/")), config);
-    [dirs.server, dirs.state.join("allocations")]
+    [dirs.server, dirs.client_state.join("allocations")]
 }
 
 /// Files with secrets that every user may read.

@@ -84,7 +84,7 @@ pub fn probe_system_bus() -> Option<Result<(), String>> {
 }
 
 /// The CNI plugins for the bridge that are in none of the directories.
-pub fn missing_plugins(dirs: &[PathBuf]) -> Vec<String> {
+pub fn missing_cni_plugins(dirs: &[PathBuf]) -> Vec<String> {
     let missing = BRIDGE_PLUGINS.into_iter().filter(|name| nomadd_network::plugin::find(dirs, name).is_err());
     missing.map(str::to_owned).collect()
 }

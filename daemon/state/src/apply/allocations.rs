@@ -16,7 +16,7 @@ use crate::command::AllocationDesiredTransitions;
 use crate::event::{EventKind, Subject};
 use crate::key::NamespacedKey;
 use crate::response::Response;
-use crate::usage::ResourceFootprint;
+use crate::usage::ComparableResources;
 use crate::watch::{Table, WatchKey};
 
 /// Whether the allocation counts towards its job's status.
@@ -29,7 +29,7 @@ impl Applier<'_> {
     pub(crate) fn update_allocation(
         &mut self,
         id: AllocationId,
-        new_footprint: Option<&ResourceFootprint>,
+        new_footprint: Option<&ComparableResources>,
         change: impl FnOnce(&mut Allocation),
     ) -> bool {
         let Some(old) = self.state.allocations.get(&id).cloned() else { return false };
@@ -44,7 +44,7 @@ impl Applier<'_> {
         &mut self,
         old: Option<Arc<Allocation>>,
         new: Allocation,
-        new_footprint: Option<&ResourceFootprint>,
+        new_footprint: Option<&ComparableResources>,
     ) {
         let (id, node) = (new.id, new.node_id);
         let key = NamespacedKey::new(&new.namespace, &new.job_id);
@@ -64,15 +64,20 @@ impl Applier<'_> {
     }
 
     /// Updates the node's usage. A terminal allocation never regains its resources, which may have been reassigned.
-    fn update_usage(&mut self, old: Option<&Allocation>, new: &Allocation, new_footprint: Option<&ResourceFootprint>) {
+    fn update_usage(
+        &mut self,
+        old: Option<&Allocation>,
+        new: &Allocation,
+        new_footprint: Option<&ComparableResources>,
+    ) {
         let held_before = old.is_some_and(|old| self.state.holds_resources(old));
         let is_terminal = |allocation: &Allocation| allocation.client_status.is_terminal();
         match old {
             Some(old) if !is_terminal(old) && is_terminal(new) => {
-                self.state.released.remove(&new.id);
+                self.state.released_allocations.remove(&new.id);
             }
             Some(old) if is_terminal(old) && !is_terminal(new) => {
-                self.state.released.insert(new.id);
+                self.state.released_allocations.insert(new.id);
             }
             _ => {}
         }
@@ -82,14 +87,14 @@ impl Applier<'_> {
             return;
         }
         if held_before && let Some(old) = old {
-            self.subtract_usage(old.node_id, &ResourceFootprint::from_resources(&old.allocated_resources));
+            self.subtract_usage(old.node_id, &ComparableResources::from_resources(&old.allocated_resources));
         }
         if holds_now {
             let computed;
             let footprint = match new_footprint {
                 Some(footprint) => footprint,
                 None => {
-                    computed = ResourceFootprint::from_resources(&new.allocated_resources);
+                    computed = ComparableResources::from_resources(&new.allocated_resources);
                     &computed
                 }
             };
@@ -102,7 +107,7 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn subtract_usage(&mut self, node: NodeId, footprint: &ResourceFootprint) {
+    pub(crate) fn subtract_usage(&mut self, node: NodeId, footprint: &ComparableResources) {
         let index = self.index;
         if let Some(record) = self.state.nodes.get_mut(&node) {
             let record = Arc::make_mut(record);
@@ -115,10 +120,10 @@ impl Applier<'_> {
     pub(crate) fn release_resources(&mut self, id: AllocationId) {
         let Some(allocation) = self.state.allocations.get(&id).cloned() else { return };
         if self.state.holds_resources(&allocation) {
-            self.state.released.insert(id);
+            self.state.released_allocations.insert(id);
             self.subtract_usage(
                 allocation.node_id,
-                &ResourceFootprint::from_resources(&allocation.allocated_resources),
+                &ComparableResources::from_resources(&allocation.allocated_resources),
             );
         }
     }
@@ -130,9 +135,9 @@ impl Applier<'_> {
         let version = (new.job_create_index, new.job_version);
         let old_version = old.map(|old| (old.job_create_index, old.job_version));
         if old_version != Some(version) {
-            versions::pin(record, version.0, version.1);
+            versions::pin_job_version(record, version.0, version.1);
             if let Some((create_index, version)) = old_version {
-                versions::unpin(record, create_index, version);
+                versions::unpin_job_version(record, create_index, version);
             }
         }
         if old.is_none() {
@@ -183,12 +188,12 @@ impl Applier<'_> {
         if is_live(&old) {
             record.live_allocations = record.live_allocations.saturating_sub(1);
         }
-        versions::unpin(record, old.job_create_index, old.job_version);
+        versions::unpin_job_version(record, old.job_create_index, old.job_version);
         self.state.allocations_by_job.remove(&(record_id, id));
         self.state.remove_from_node_index(old.node_id, id);
         self.state.allocations_by_evaluation.remove(&(old.eval_id, id));
         self.state.allocations_by_deployment.remove(&(old.deployment_id, id));
-        self.state.released.remove(&id);
+        self.state.released_allocations.remove(&id);
         self.drop_services(id);
         self.state.allocations.remove(&id);
         self.touch_job(&key).allocations = true;

@@ -20,7 +20,7 @@ use crate::watch::Table;
 impl Applier<'_> {
     pub(crate) fn csi_volume_upsert(&mut self, command: CsiVolumeUpsert) -> Result<Response, Refused> {
         let CsiVolumeUpsert { volume: new, secrets, check_index } = command;
-        self.check_sealed(&new.namespace, secrets.as_ref())?;
+        self.check_namespace_and_root_key(&new.namespace, secrets.as_ref())?;
         let stored = self.state.csi_volume(&new.namespace, &new.id).map(|old| (**old).clone());
         let found = stored.as_ref().map_or(0, |stored| stored.volume.modify_index);
         if let Some(expected) = check_index.filter(|expected| *expected != found) {
@@ -101,11 +101,11 @@ impl Applier<'_> {
         }
         let modes = stored.resolve_modes(access_mode, attachment_mode, *read_only).map_err(reject)?;
         match stored.claim(*alloc_id) {
-            Some(existing) if existing.state == ClaimPhase::Taken && (*read_only || !existing.read_only) => {
+            Some(existing) if existing.phase == ClaimPhase::Taken && (*read_only || !existing.read_only) => {
                 return Ok(self.ok());
             }
             // A detach may be in progress, and it would undo the new attach.
-            Some(existing) if existing.state == ClaimPhase::NodeDetached => {
+            Some(existing) if existing.phase == ClaimPhase::NodeDetached => {
                 return Err(retry_later(format!("CSI volume {volume_id} is still being detached from this node")));
             }
             _ => stored.claims.retain(|claim| claim.alloc_id != *alloc_id),
@@ -114,7 +114,7 @@ impl Applier<'_> {
             return Err(retry_later(format!("volume max claims reached: {}", state.describe_claim(&stored, other))));
         }
         let is_releasing =
-            |other: &&StoredClaim| other.node_id == allocation.node_id && other.state != ClaimPhase::Taken;
+            |other: &&StoredClaim| other.node_id == allocation.node_id && other.phase != ClaimPhase::Taken;
         if let Some(other) = stored.claims.iter().find(is_releasing) {
             return Err(retry_later(state.describe_claim(&stored, other)));
         }
@@ -152,18 +152,18 @@ impl Applier<'_> {
         let Some(position) = stored.claims.iter().position(is_target) else { return Ok(self.ok()) };
         let old = &stored.claims[position];
         let next_action = self.state.next_release_action(&stored, old, self.now);
-        let advance_to = |state| {
-            let release_time = if old.state == ClaimPhase::Taken { self.now } else { old.release_time };
-            Some(StoredClaim { state, release_time, error: SharedStr::default(), ..old.clone() })
+        let advance_to = |phase| {
+            let release_time = if old.phase == ClaimPhase::Taken { self.now } else { old.release_time };
+            Some(StoredClaim { phase, release_time, error: SharedStr::default(), ..old.clone() })
         };
         let new = match step {
             ReleaseStep::Failed => Some(StoredClaim { error, ..old.clone() }),
-            ReleaseStep::Begin if old.state != ClaimPhase::Taken => Some(old.clone()),
+            ReleaseStep::Begin if old.phase != ClaimPhase::Taken => Some(old.clone()),
             ReleaseStep::Begin if next_action == ReleaseAction::Commit(step) => advance_to(ClaimPhase::Unpublishing),
             ReleaseStep::NodeUnpublished if old.controller_publish => advance_to(ClaimPhase::NodeDetached),
             ReleaseStep::NodeUnpublished => None,
             ReleaseStep::ControllerDetached
-                if old.state == ClaimPhase::NodeDetached || next_action == ReleaseAction::DetachController =>
+                if old.phase == ClaimPhase::NodeDetached || next_action == ReleaseAction::DetachController =>
             {
                 None
             }

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use nomadd_model::{DependencyState, Evaluation, EvaluationStatus, Job};
 
 use super::{Applier, JobChanges};
-use crate::dependency::{Evaluator, edges, has_dependencies};
+use crate::dependency::{DependencyEvaluator, dependency_edges, has_dependencies};
 use crate::key::NamespacedKey;
 use crate::table::children::dispatch_token_key;
 
 impl Applier<'_> {
     /// Removes a job's version from the indexes that are derived from it.
     pub(crate) fn unindex_job(&mut self, job: &Job) {
-        edges(job).iter().for_each(|edge| drop(self.state.dependents.remove(edge)));
+        dependency_edges(job).iter().for_each(|edge| drop(self.state.dependents.remove(edge)));
         dispatch_token_key(job).iter().for_each(|token| drop(self.state.dispatch_tokens.remove(token)));
     }
 
@@ -25,7 +25,7 @@ impl Applier<'_> {
         let state = &*self.state;
         // A new version may have dropped the `depends_on` blocks that made the job wait.
         let may_wait = touched.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
-        let mut evaluator = Evaluator::new(state);
+        let mut evaluator = DependencyEvaluator::new(state);
         let mut woken = Vec::new();
         for waiter in state.dependents(key).chain(may_wait.then_some(key)) {
             for evaluation in state.waiting_evaluations(&waiter.namespace, &waiter.id) {

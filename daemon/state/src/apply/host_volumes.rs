@@ -18,7 +18,7 @@ use crate::watch::Table;
 impl Applier<'_> {
     pub(crate) fn host_volume_upsert(&mut self, command: HostVolumeUpsert) -> Result<Response, Refused> {
         let HostVolumeUpsert { volume, check_index } = command;
-        self.check_sealed(&volume.namespace, None)?;
+        self.check_namespace_and_root_key(&volume.namespace, None)?;
         let old = self.state.host_volume(&volume.namespace, &volume.id).cloned();
         let found = old.as_ref().map_or(0, |old| old.volume.modify_index);
         if let Some(expected) = check_index.filter(|expected| *expected != found) {
@@ -40,10 +40,10 @@ impl Applier<'_> {
             None => self.check_new_host_volume(&stored)?,
         }
         // An allocation with a `create` block is placed before its volume exists.
-        let users: Vec<_> = self.state.host_volume_users(&stored).cloned().collect();
+        let using_allocations: Vec<_> = self.state.host_volume_users(&stored).cloned().collect();
         self.host_volume_changed(&stored, EventKind::HostVolumeRegistered);
         self.state.insert_host_volume(stored);
-        users.iter().for_each(|user| self.record_sticky_claims(user));
+        using_allocations.iter().for_each(|user| self.record_sticky_claims(user));
         Ok(self.ok())
     }
 
@@ -190,7 +190,7 @@ impl Applier<'_> {
         for pending in placements {
             let (id, index) = (pending.placement.id, pending.placement.index);
             let requests = pending
-                .baseline_job
+                .older_job
                 .as_deref()
                 .unwrap_or(job)
                 .group(&pending.group)

@@ -216,7 +216,7 @@ impl Applier<'_> {
     fn remove_job(&mut self, key: &NamespacedKey) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(job) = record.job.take() else { return };
-        versions::untrack_all(record);
+        versions::clear_history(record);
         record.summary = None;
         record.submissions.clear();
         record.scaling_events.clear();

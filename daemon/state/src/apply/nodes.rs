@@ -14,7 +14,7 @@ use crate::event::{EventKind, Subject};
 use crate::response::{Refused, Response};
 use crate::table::nodes::NodeRecord;
 use crate::table::settings::NODE_IDENTITY_TTL;
-use crate::usage::{Capacity, NodeUsage, ResourceFootprint};
+use crate::usage::{Capacity, ComparableResources, NodeUsage};
 use crate::watch::{Table, WatchKey};
 
 /// The number of events retained per node.
@@ -70,7 +70,7 @@ impl Applier<'_> {
                 add_event(&mut node, cluster_event("Node registered"), self.index, self.now);
             }
         }
-        self.ensure_pool(&node.node_pool);
+        self.ensure_node_pool(&node.node_pool);
         let usage = match &existing {
             Some(existing) => existing.usage.clone(),
             None => self.compute_usage(id),
@@ -95,14 +95,14 @@ impl Applier<'_> {
         let mut usage = NodeUsage::default();
         for allocation in self.state.allocations_by_node(id) {
             if self.state.holds_resources(allocation) {
-                usage.add(&ResourceFootprint::from_resources(&allocation.allocated_resources));
+                usage.add(&ComparableResources::from_resources(&allocation.allocated_resources));
             }
         }
         usage
     }
 
     /// Creates a node pool when its first node registers.
-    fn ensure_pool(&mut self, name: &SharedStr) {
+    fn ensure_node_pool(&mut self, name: &SharedStr) {
         if self.state.node_pools.contains_key(name) {
             return;
         }

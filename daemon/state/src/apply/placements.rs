@@ -19,7 +19,7 @@ use super::versions;
 use crate::event::{EventKind, Subject};
 use crate::key::NamespacedKey;
 use crate::table::dense_insert_order;
-use crate::usage::ResourceFootprint;
+use crate::usage::ComparableResources;
 use crate::watch::WatchKey;
 
 /// A placement with its batch, group and footprint (the resources that it holds).
@@ -27,9 +27,9 @@ pub(crate) struct PendingPlacement<'p> {
     pub(crate) batch: &'p PlacementBatch,
     pub(crate) placement: &'p Placement,
     pub(crate) group: SharedStr,
-    pub(crate) footprint: Arc<ResourceFootprint>,
+    pub(crate) footprint: Arc<ComparableResources>,
     /// The version to place, if it is not the job's current one.
-    pub(crate) baseline_job: Option<Arc<Job>>,
+    pub(crate) older_job: Option<Arc<Job>>,
 }
 
 /// How many allocations join a deployment, and which of them are canaries.

@@ -20,7 +20,7 @@ use super::placements::PendingPlacement;
 use crate::command::{CommandSet, PlanResults};
 use crate::key::NamespacedKey;
 use crate::response::Response;
-use crate::usage::ResourceFootprint;
+use crate::usage::ComparableResources;
 
 /// Whether a plan still matches its job.
 enum PlanValidity {
@@ -36,7 +36,7 @@ enum PlanValidity {
 #[derive(Default)]
 struct NodePlan<'p> {
     placement_indexes: Vec<usize>,
-    in_place: Vec<(&'p InPlaceUpdate, Option<ResourceFootprint>)>,
+    in_place: Vec<(&'p InPlaceUpdate, Option<ComparableResources>)>,
     /// Allocations whose resources the plan frees.
     released: BTreeSet<AllocationId>,
 }
@@ -139,12 +139,12 @@ impl Applier<'_> {
     ) -> Vec<PendingPlacement<'p>> {
         let mut pending: Vec<PendingPlacement<'p>> = Vec::new();
         for batch in &plan.placements {
-            let baseline_job = job.zip(batch.job_version).and_then(|(job, version)| {
+            let older_job = job.zip(batch.job_version).and_then(|(job, version)| {
                 self.state.job_record(&job.namespace, &job.id)?.find_version(job.create_index, version).cloned()
             });
-            let target_job = if batch.job_version.is_some() { baseline_job.as_deref() } else { job };
+            let target_job = if batch.job_version.is_some() { older_job.as_deref() } else { job };
             let group = target_job.and_then(|job| job.group(&batch.task_group));
-            let batch_footprint = group.map(|group| Arc::new(ResourceFootprint::for_group(&batch.resources, group)));
+            let batch_footprint = group.map(|group| Arc::new(ComparableResources::for_group(&batch.resources, group)));
             for placement in &batch.placements {
                 let (Some(group), Some(batch_footprint), true) = (group, &batch_footprint, placement.id.is_some())
                 else {
@@ -152,7 +152,7 @@ impl Applier<'_> {
                     continue;
                 };
                 let footprint = match &placement.resources {
-                    Some(resources) => Arc::new(ResourceFootprint::for_group(resources, group)),
+                    Some(resources) => Arc::new(ComparableResources::for_group(resources, group)),
                     None => batch_footprint.clone(),
                 };
                 pending.push(PendingPlacement {
@@ -160,7 +160,7 @@ impl Applier<'_> {
                     placement,
                     group: group.name.clone(),
                     footprint,
-                    baseline_job: baseline_job.clone(),
+                    older_job: older_job.clone(),
                 });
             }
         }
@@ -236,7 +236,7 @@ impl Applier<'_> {
             };
             if seen.insert(update.id) {
                 let footprint =
-                    update.resources.as_ref().map(|resources| ResourceFootprint::for_group(resources, group));
+                    update.resources.as_ref().map(|resources| ComparableResources::for_group(resources, group));
                 node_plans.entry(allocation.node_id).or_default().in_place.push((update, footprint));
             }
         }
@@ -327,16 +327,16 @@ impl Applier<'_> {
             if let Some(allocation) = self.state.allocations.get(id)
                 && self.state.holds_resources(allocation)
             {
-                usage.subtract(&ResourceFootprint::from_resources(&allocation.allocated_resources));
+                usage.subtract(&ComparableResources::from_resources(&allocation.allocated_resources));
             }
         }
         for (update, footprint) in &node_plan.in_place {
             let (Some(footprint), Some(allocation)) = (footprint, self.state.allocations.get(&update.id)) else {
                 continue;
             };
-            let current_footprint = ResourceFootprint::from_resources(&allocation.allocated_resources);
+            let current_footprint = ComparableResources::from_resources(&allocation.allocated_resources);
             if !self.state.holds_resources(allocation)
-                || ResourceFootprint::same_resources(&current_footprint, footprint)
+                || ComparableResources::same_resources(&current_footprint, footprint)
             {
                 continue;
             }

@@ -205,7 +205,7 @@ impl Applier<'_> {
         self.ok()
     }
 
-    pub(crate) fn rehearsal(&mut self, command: Rehearsal) -> Response {
+    pub(crate) fn store_upgrade_test_note(&mut self, command: Rehearsal) -> Response {
         self.state.rehearsal_note = command.note;
         self.ok()
     }

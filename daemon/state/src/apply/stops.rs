@@ -4,7 +4,7 @@ use nomadd_model::{AllocState, AllocationPreemption, AllocationStop, DesiredStat
 
 use super::Applier;
 use crate::event::{EventKind, Subject};
-use crate::usage::ResourceFootprint;
+use crate::usage::ComparableResources;
 
 /// The number of status changes retained per allocation. A node with a poor connection can disconnect thousands of
 /// times a year, and only the latest changes are read.
@@ -68,7 +68,7 @@ impl Applier<'_> {
     pub(crate) fn update_in_place(
         &mut self,
         update: &InPlaceUpdate,
-        footprint: Option<&ResourceFootprint>,
+        footprint: Option<&ComparableResources>,
         job: &Job,
         eval_id: nomadd_model::EvaluationId,
     ) {

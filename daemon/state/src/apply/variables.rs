@@ -6,11 +6,11 @@ use std::sync::Arc;
 use nomadd_model::{VariableLock, VariableMetadata};
 
 use super::{Applier, jobs};
+use crate::ciphertext::Ciphertext;
 use crate::command::{Reseal, VariableDelete, VariableLockAcquire, VariableLockRelease, VariableSet};
 use crate::event::{EventKind, Payload, Subject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
-use crate::sealed::Ciphertext;
 use crate::table::variables::StoredVariable;
 use crate::watch::{Table, WatchKey};
 
@@ -18,7 +18,7 @@ impl Applier<'_> {
     pub(crate) fn variable_set(&mut self, command: VariableSet) -> Result<Response, Refused> {
         let VariableSet { namespace, path, items, check_index, lock_id } = command;
         let key = NamespacedKey { namespace, id: path };
-        self.check_sealed(&key.namespace, Some(&items))?;
+        self.check_namespace_and_root_key(&key.namespace, Some(&items))?;
         let old = self.check_variable(&key, check_index, &lock_id)?;
         Ok(self.put_variable(key, Some(items), old.and_then(|old| old.meta.lock.clone())))
     }
@@ -40,7 +40,7 @@ impl Applier<'_> {
             return Err(Refused::InvalidState("a lock needs an ID".into()));
         }
         let key = NamespacedKey { namespace, id: path };
-        self.check_sealed(&key.namespace, items.as_ref())?;
+        self.check_namespace_and_root_key(&key.namespace, items.as_ref())?;
         let old = self.check_variable(&key, None, &lock.id)?;
         Ok(self.put_variable(key, items.or_else(|| old?.items.clone()), Some(lock)))
     }
@@ -56,16 +56,16 @@ impl Applier<'_> {
         Ok(self.put_variable(key, old.items.clone(), None))
     }
 
-    pub(crate) fn reseal(&mut self, command: Reseal) -> Result<Response, Refused> {
+    pub(crate) fn reencrypt(&mut self, command: Reseal) -> Result<Response, Refused> {
         for entry in command.variables.iter().chain(&command.csi_volumes).chain(&command.kv) {
-            self.check_root_key(&entry.sealed)?;
+            self.check_root_key(&entry.ciphertext)?;
         }
         let mut count = 0;
         for entry in command.variables {
             if let Some(stored) = self.state.variables.get_mut(&NamespacedKey::new(&entry.namespace, &entry.id))
                 && stored.meta.modify_index == entry.modify_index
             {
-                Arc::make_mut(stored).items = Some(entry.sealed);
+                Arc::make_mut(stored).items = Some(entry.ciphertext);
                 self.mark_table_changed(Table::Variables);
                 count += 1;
             }
@@ -74,7 +74,7 @@ impl Applier<'_> {
             if let Some(stored) = self.state.csi_volumes.get_mut(&NamespacedKey::new(&entry.namespace, &entry.id))
                 && stored.volume.modify_index == entry.modify_index
             {
-                Arc::make_mut(stored).secrets = Some(entry.sealed);
+                Arc::make_mut(stored).secrets = Some(entry.ciphertext);
                 self.mark_table_changed(Table::CsiVolumes);
                 count += 1;
             }
@@ -83,7 +83,7 @@ impl Applier<'_> {
             if let Some(stored) = self.state.kv.get_mut(&entry.id)
                 && stored.modify_index == entry.modify_index
             {
-                Arc::make_mut(stored).value = entry.sealed;
+                Arc::make_mut(stored).value = entry.ciphertext;
                 self.mark_table_changed(Table::Kv);
                 count += 1;
             }
@@ -92,13 +92,17 @@ impl Applier<'_> {
     }
 
     /// Checks that the namespace exists, and that the root key of the ciphertext still does.
-    pub(crate) fn check_sealed(&self, namespace: &str, sealed: Option<&Ciphertext>) -> Result<(), Refused> {
+    pub(crate) fn check_namespace_and_root_key(
+        &self,
+        namespace: &str,
+        ciphertext: Option<&Ciphertext>,
+    ) -> Result<(), Refused> {
         self.state.namespace(namespace).ok_or_else(|| jobs::not_found_error("namespace", namespace))?;
-        sealed.map_or(Ok(()), |sealed| self.check_root_key(sealed))
+        ciphertext.map_or(Ok(()), |ciphertext| self.check_root_key(ciphertext))
     }
 
-    pub(crate) fn check_root_key(&self, sealed: &Ciphertext) -> Result<(), Refused> {
-        let id = sealed.key_id;
+    pub(crate) fn check_root_key(&self, ciphertext: &Ciphertext) -> Result<(), Refused> {
+        let id = ciphertext.key_id;
         self.state.root_key(id).map(drop).ok_or_else(|| jobs::not_found_error("root key", &id.to_string()))
     }
 

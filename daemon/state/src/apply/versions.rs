@@ -46,12 +46,12 @@ fn trim(record: &mut JobRecord) {
         let mut oldest_first = untagged.into_iter().rev().filter(|position| *position > 0);
         let Some(oldest) = oldest_first.next() else { return };
         let victim = if newest_stable == Some(oldest) { oldest_first.next().unwrap_or(oldest) } else { oldest };
-        untrack(record, victim);
+        remove_from_history(record, victim);
     }
 }
 
 /// Removes a version from the history; allocations that refer to it keep it readable.
-fn untrack(record: &mut JobRecord, position: usize) {
+fn remove_from_history(record: &mut JobRecord, position: usize) {
     let job = record.versions.remove(position);
     record.submissions.remove(&job.version);
     if let Some(pin) = record.pins.get_mut(&(job.create_index, job.version)) {
@@ -60,14 +60,14 @@ fn untrack(record: &mut JobRecord, position: usize) {
 }
 
 /// Removes every version from the history (the job is purged).
-pub(crate) fn untrack_all(record: &mut JobRecord) {
+pub(crate) fn clear_history(record: &mut JobRecord) {
     while !record.versions.is_empty() {
-        untrack(record, 0);
+        remove_from_history(record, 0);
     }
 }
 
 /// Records that an allocation refers to a version.
-pub(crate) fn pin(record: &mut JobRecord, create_index: u64, version: u64) {
+pub(crate) fn pin_job_version(record: &mut JobRecord, create_index: u64, version: u64) {
     pin_many(record, create_index, version, 1);
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn pin_many(record: &mut JobRecord, create_index: u64, version: u64, 
 }
 
 /// Records that an allocation no longer refers to a version.
-pub(crate) fn unpin(record: &mut JobRecord, create_index: u64, version: u64) {
+pub(crate) fn unpin_job_version(record: &mut JobRecord, create_index: u64, version: u64) {
     let Some(pin) = record.pins.get_mut(&(create_index, version)) else { return };
     pin.allocations = pin.allocations.saturating_sub(1);
     if pin.allocations == 0 {

@@ -2,7 +2,7 @@
 
 use nomadd_model::{SharedStr, api_struct};
 
-use crate::sealed::Ciphertext;
+use crate::ciphertext::Ciphertext;
 
 api_struct! {
     /// Creates a key or replaces its value and flags.

@@ -2,7 +2,7 @@
 
 use nomadd_model::{SharedStr, VariableLock, api_struct};
 
-use crate::sealed::Ciphertext;
+use crate::ciphertext::Ciphertext;
 
 api_struct! {
     /// Creates a variable or replaces its items.
@@ -47,7 +47,7 @@ api_struct! {
         pub id: SharedStr = "ID",
         /// The modify index at which the plaintext was read. The entry is skipped if it has changed.
         pub modify_index: u64 = "ModifyIndex",
-        pub sealed: Ciphertext = "Sealed",
+        pub ciphertext: Ciphertext = "Sealed",
     }
 
     /// Re-encrypts ("reseals") secrets: replaces ciphertexts without changing any value, index or time.

@@ -3,7 +3,7 @@
 
 use nomadd_model::{AllocationId, CSIVolume, HostVolume, SharedStr, api_struct, string_enum};
 
-use crate::sealed::Ciphertext;
+use crate::ciphertext::Ciphertext;
 
 string_enum! {
     /// Progress in the release of a CSI claim.

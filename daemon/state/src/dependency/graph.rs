@@ -25,7 +25,7 @@ fn targets(job: &Job) -> BTreeSet<&SharedStr> {
 
 /// The entries of a job in the index of dependents: each job that it depends on, paired with the job itself. A finished
 /// job has none, so thousands of finished periodic or dispatched jobs cost nothing when their dependency changes.
-pub(crate) fn edges(job: &Job) -> Vec<(NamespacedKey, NamespacedKey)> {
+pub(crate) fn dependency_edges(job: &Job) -> Vec<(NamespacedKey, NamespacedKey)> {
     if job_is_finished(job) {
         return Vec::new();
     }

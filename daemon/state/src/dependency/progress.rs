@@ -144,12 +144,13 @@ impl Instances {
         if !job.kind.is_batch() || !allocation.belongs_to_job_version(job) {
             return;
         }
-        let has_overrun = allocation.client_description == *MAX_RUN_DURATION_EXCEEDED;
-        if has_completed(allocation) && !has_overrun {
+        let exceeded_max_run_duration = allocation.client_description == *MAX_RUN_DURATION_EXCEEDED;
+        if has_completed(allocation) && !exceeded_max_run_duration {
             for set in [&mut self.placed, &mut self.running, &mut self.healthy, &mut self.complete] {
                 set.insert(instance);
             }
-        } else if (has_overrun && has_completed(allocation)) || has_failed_permanently(state, allocation) {
+        } else if (exceeded_max_run_duration && has_completed(allocation)) || has_failed_permanently(state, allocation)
+        {
             self.placed.insert(instance);
             self.failed.insert(instance);
         }

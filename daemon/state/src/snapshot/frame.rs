@@ -289,7 +289,7 @@ mod tests {
     fn empty_frames_are_rejected_before_they_exhaust_memory() {
         let mut bytes = Vec::new();
         let mut frames = FrameWriter::new(&mut bytes);
-        frames.write(FrameKind::Header, &Header { kind: HEADER_MARKER.into(), ..Header::default() }).unwrap();
+        frames.write(FrameKind::Header, &Header { marker: HEADER_MARKER.into(), ..Header::default() }).unwrap();
         frames.finish().unwrap();
         let mut empty = Vec::new();
         write_frame(&mut empty, FrameKind::Namespace as u8, &[]).unwrap();

@@ -17,7 +17,7 @@ use nomadd_model::{
 use super::frame::{FrameKind, FrameReader, SnapshotError};
 use super::value::{FrameBatch, FrameValue, decode};
 use super::{HEADER_MARKER, Header, StoredJob, StoredNode, StoredServiceName, Trailer};
-use crate::apply::{is_live, pin};
+use crate::apply::{is_live, pin_job_version};
 use crate::command::CommandSet;
 use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::state::State;
@@ -25,7 +25,7 @@ use crate::table::dense_insert_order;
 use crate::table::host_volumes::sticky_key;
 use crate::table::jobs::{JobRecord, VersionPin};
 use crate::table::nodes::NodeRecord;
-use crate::usage::{Capacity, NodeUsage, ResourceFootprint};
+use crate::usage::{Capacity, ComparableResources, NodeUsage};
 use crate::watch::Table;
 
 /// The number of decoder threads is capped, because each retains its own allocator arena.
@@ -88,8 +88,8 @@ struct StateBuilder {
     /// the CPU cache every time.
     all_allocations: Vec<(AllocationId, Arc<Allocation>)>,
     /// Each allocation's node, and its footprint (what it adds to the node's usage) if it still holds resources.
-    node_allocations: Vec<(NodeId, AllocationId, Option<Arc<ResourceFootprint>>)>,
-    resources: Vec<(Arc<AllocatedResources>, Arc<ResourceFootprint>)>,
+    node_allocations: Vec<(NodeId, AllocationId, Option<Arc<ComparableResources>>)>,
+    resources: Vec<(Arc<AllocatedResources>, Arc<ComparableResources>)>,
     metrics: Vec<Arc<AllocationMetric>>,
 }
 
@@ -102,7 +102,7 @@ impl StateBuilder {
             return Err(SnapshotError::Inconsistent { frame, reason: "the first frame is not a header" });
         }
         let header: Header = decode(frame, &bytes)?;
-        if header.kind != HEADER_MARKER {
+        if header.marker != HEADER_MARKER {
             return Err(SnapshotError::Inconsistent { frame, reason: "the header is not that of a nomadd state" });
         }
         let mut state = State::new();
@@ -165,7 +165,7 @@ impl StateBuilder {
             }
             FrameValue::Job(job) => self.start_job(job),
             FrameValue::Resources(resources) => {
-                let footprint = Arc::new(ResourceFootprint::from_resources(&resources));
+                let footprint = Arc::new(ComparableResources::from_resources(&resources));
                 self.resources.push((Arc::new(resources), footprint));
             }
             FrameValue::Metrics(metrics) => self.metrics.push(Arc::new(metrics)),
@@ -298,11 +298,11 @@ impl StateBuilder {
         });
         record.allocations += 1;
         record.live_allocations += u32::from(is_live(allocation));
-        pin(record, allocation.job_create_index, allocation.job_version);
+        pin_job_version(record, allocation.job_create_index, allocation.job_version);
 
         let (id, node) = (allocation.id, allocation.node_id);
         if released {
-            self.state.released.insert(id);
+            self.state.released_allocations.insert(id);
         }
         if let Some(record) = self.state.nodes.get(&node)
             && record.node.name == allocation.node_name

@@ -101,9 +101,10 @@ fn decode_value(
         FrameKind::Resources => FrameValue::Resources(decode(frame, bytes)?),
         FrameKind::Metrics => FrameValue::Metrics(decode(frame, bytes)?),
         FrameKind::Allocation => {
-            let StoredAllocation { mut allocation, resources, metrics, released } = decode(frame, bytes)?;
+            let StoredAllocation { mut allocation, resources_position, metrics_position, released } =
+                decode(frame, bytes)?;
             interner.intern_fields(&mut allocation);
-            FrameValue::Allocation(Arc::new(allocation), resources, metrics, released)
+            FrameValue::Allocation(Arc::new(allocation), resources_position, metrics_position, released)
         }
         FrameKind::Evaluation => FrameValue::Evaluation(decode(frame, bytes)?),
         FrameKind::Deployment => FrameValue::Deployment(decode(frame, bytes)?),

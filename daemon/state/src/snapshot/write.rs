@@ -57,7 +57,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         kv,
         // Written with each job, by `write_allocations`.
         allocations: _,
-        released: _,
+        released_allocations: _,
         // Indexes, which the reader derives.
         children: _,
         dispatch_tokens: _,
@@ -77,7 +77,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     let tables = Table::ALL.into_iter().zip(*table_indexes);
     let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_SET_COUNT || *index > 0);
     let header = Header {
-        kind: HEADER_MARKER.into(),
+        marker: HEADER_MARKER.into(),
         index: *index,
         index_offset: *index_offset,
         table_indexes: tables.map(|(table, index)| (table.name().into(), index)).collect(),
@@ -150,19 +150,19 @@ fn write_allocations(state: &State, key: &NamespacedKey, frames: &mut FrameWrite
     for allocation in state.allocations_by_job(&key.namespace, &key.id) {
         let mut stored = StoredAllocation {
             allocation: (**allocation).clone(),
-            released: state.released.contains(&allocation.id),
+            released: state.released_allocations.contains(&allocation.id),
             ..StoredAllocation::default()
         };
         let shared = std::mem::take(&mut stored.allocation.allocated_resources);
         let count = resources.len() as u64;
-        stored.resources = *resources.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
-        if stored.resources > count {
+        stored.resources_position = *resources.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
+        if stored.resources_position > count {
             frames.write(FrameKind::Resources, &*shared)?;
         }
         if let Some(shared) = stored.allocation.metrics.take() {
             let count = metrics.len() as u64;
-            stored.metrics = *metrics.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
-            if stored.metrics > count {
+            stored.metrics_position = *metrics.entry(Arc::as_ptr(&shared)).or_insert(count + 1);
+            if stored.metrics_position > count {
                 frames.write(FrameKind::Metrics, &*shared)?;
             }
         }

@@ -25,20 +25,20 @@ pub(crate) struct AclTables {
 }
 
 /// The entry of a token in the index by secret.
-pub(crate) fn secret_key(token: &AclToken) -> (SharedStr, SharedStr) {
+pub(crate) fn secret_index_key(token: &AclToken) -> (SharedStr, SharedStr) {
     (token.secret_id.0.as_str().into(), token.accessor_id.clone())
 }
 
 impl AclTables {
     pub(crate) fn insert_token(&mut self, token: AclToken) {
         self.remove_token(&token.accessor_id);
-        self.secrets.insert(secret_key(&token));
+        self.secrets.insert(secret_index_key(&token));
         self.tokens.insert(token.accessor_id.clone(), Arc::new(token));
     }
 
     pub(crate) fn remove_token(&mut self, accessor: &SharedStr) -> Option<Arc<AclToken>> {
         let token = self.tokens.remove(accessor)?;
-        self.secrets.remove(&secret_key(&token));
+        self.secrets.remove(&secret_index_key(&token));
         Some(token)
     }
 

@@ -71,6 +71,6 @@ impl State {
     /// Whether an allocation holds resources on its node: its client status is not terminal, and they were not released
     /// to a successor.
     pub fn holds_resources(&self, allocation: &Allocation) -> bool {
-        !allocation.client_status.is_terminal() && !self.released.contains(&allocation.id)
+        !allocation.client_status.is_terminal() && !self.released_allocations.contains(&allocation.id)
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, api_struct};
 
 use super::by_prefix;
+use crate::ciphertext::Ciphertext;
 use crate::claim::StoredClaim;
 use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::response::Refused;
-use crate::sealed::Ciphertext;
 use crate::state::State;
 
 api_struct! {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_model::{SharedStr, api_struct};
 
-use crate::sealed::Ciphertext;
+use crate::ciphertext::Ciphertext;
 use crate::state::State;
 
 api_struct! {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use nomadd_model::{KeyId, VariableMetadata, api_struct};
 
 use super::by_prefix;
+use crate::ciphertext::Ciphertext;
 use crate::key::NamespacedKeyRef;
-use crate::sealed::Ciphertext;
 use crate::state::State;
 
 api_struct! {
@@ -40,6 +40,10 @@ impl State {
     pub fn root_keys_in_use(&self) -> BTreeSet<KeyId> {
         let items = self.variables().filter_map(|variable| variable.items.as_ref());
         let secrets = self.csi_volumes().filter_map(|volume| volume.secrets.as_ref());
-        items.chain(secrets).chain(self.kv.values().map(|entry| &entry.value)).map(|sealed| sealed.key_id).collect()
+        items
+            .chain(secrets)
+            .chain(self.kv.values().map(|entry| &entry.value))
+            .map(|ciphertext| ciphertext.key_id)
+            .collect()
     }
 }

@@ -15,8 +15,8 @@ fn make_parameterized(job: &mut Job) {
     job.meta = [("kept", "a"), ("set", "b")].map(|(key, value)| (key.to_owned(), value.to_owned())).into();
 }
 
-fn launch(parent: &str, second: u8, forced: bool) -> Command {
-    let (time, evaluation_id) = (Time(i64::from(second) * 1_000_000_000), EvaluationId([second; 16]));
+fn launch(parent: &str, unix_secs: u8, forced: bool) -> Command {
+    let (time, evaluation_id) = (Time(i64::from(unix_secs) * 1_000_000_000), EvaluationId([unix_secs; 16]));
     Command::PeriodicLaunch(PeriodicLaunch {
         namespace: "default".into(),
         parent: parent.into(),
@@ -53,7 +53,7 @@ fn deregister(cluster: &mut TestCluster, id: &str, purge: bool) {
 #[test]
 fn a_launch_time_is_not_repeated_after_its_child_is_purged() {
     let mut cluster = TestCluster::new();
-    cluster.register_with(|job| make_periodic(job, false));
+    cluster.register_job_with(|job| make_periodic(job, false));
     assert_eq!(
         (cluster.state.last_launch("default", "j"), cluster.job().status),
         (Some(cluster.now()), JobStatus::Running)
@@ -66,8 +66,8 @@ fn a_launch_time_is_not_repeated_after_its_child_is_purged() {
     assert_eq!((&created.name, created.parent_id.as_str(), &created.periodic), (&created.id, "j", &None));
     assert_eq!(cluster.state.evaluation(EvaluationId([5; 16])).unwrap().triggered_by, Trigger::PeriodicJob);
     deregister(&mut cluster, "j/periodic-5", true);
-    for second in [5, 4] {
-        assert_eq!(apply_child_command(&mut cluster, launch("j", second, false)).1, ChildOutcome::Duplicate);
+    for unix_secs in [5, 4] {
+        assert_eq!(apply_child_command(&mut cluster, launch("j", unix_secs, false)).1, ChildOutcome::Duplicate);
     }
     assert_eq!(cluster.state.children("default", "j").count(), 0);
     let counts = cluster.state.job_summary("default", "j").unwrap().children.clone().unwrap();
@@ -77,13 +77,13 @@ fn a_launch_time_is_not_repeated_after_its_child_is_purged() {
 #[test]
 fn prohibit_overlap_skips_a_time_permanently_but_not_a_forced_launch() {
     let mut cluster = TestCluster::new();
-    cluster.register_with(|job| make_periodic(job, true));
+    cluster.register_job_with(|job| make_periodic(job, true));
     apply_child_command(&mut cluster, launch("j", 1, false));
     assert_eq!(apply_child_command(&mut cluster, launch("j", 2, false)).1, ChildOutcome::Overlap);
     assert_eq!(apply_child_command(&mut cluster, launch("j", 9, true)).1, ChildOutcome::Created);
     assert_eq!(cluster.state.last_launch("default", "j"), Some(Time(2_000_000_000)));
     deregister(&mut cluster, "j", true);
-    cluster.register_with(|job| make_periodic(job, true));
+    cluster.register_job_with(|job| make_periodic(job, true));
     assert_eq!(
         apply_child_command(&mut cluster, launch("j", 3, false)).1,
         ChildOutcome::Overlap,
@@ -94,23 +94,23 @@ fn prohibit_overlap_skips_a_time_permanently_but_not_a_forced_launch() {
 #[test]
 fn the_schedule_restarts_only_when_it_changes_or_was_stopped() {
     let mut cluster = TestCluster::new();
-    cluster.register_with(|job| make_periodic(job, false));
+    cluster.register_job_with(|job| make_periodic(job, false));
     let first_registered_at = cluster.now();
-    cluster.register_with(|job| {
+    cluster.register_job_with(|job| {
         make_periodic(job, false);
         job.priority = 70;
     });
     assert_eq!(cluster.state.last_launch("default", "j"), Some(first_registered_at));
     deregister(&mut cluster, "j", false);
     assert_eq!(cluster.expect_refused(launch("j", 1, true)).to_string(), "can't force run non-tracked job");
-    cluster.register_with(|job| make_periodic(job, false));
+    cluster.register_job_with(|job| make_periodic(job, false));
     assert_eq!(cluster.state.last_launch("default", "j"), Some(cluster.now()));
 }
 
 #[test]
 fn idempotency_token_deduplicates_while_the_child_is_stored() {
     let mut cluster = TestCluster::new();
-    cluster.register_with(make_parameterized);
+    cluster.register_job_with(make_parameterized);
     let try_dispatch = |cluster: &mut TestCluster, number, token| {
         apply_child_command(cluster, Command::JobDispatch(dispatch(number, token)))
     };
@@ -132,7 +132,7 @@ fn idempotency_token_deduplicates_while_the_child_is_stored() {
 #[test]
 fn dispatching_a_periodic_job_creates_a_periodic_child() {
     let mut cluster = TestCluster::new();
-    cluster.register_with(|job| {
+    cluster.register_job_with(|job| {
         make_parameterized(job);
         make_periodic(job, false);
     });

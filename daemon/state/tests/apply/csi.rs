@@ -36,10 +36,10 @@ fn cluster_with_volume(volume: CSIVolume, controller_attaches: bool) -> TestClus
             node.csi_controller_plugins.insert("p".into(), info);
         });
     }
-    cluster.register(3);
+    cluster.register_job(3);
     let mut plan = cluster.plan(&[(1, 10), (2, 10), (3, 10)]);
     plan.placements[0].placements[1].node_id = OTHER_NODE;
-    cluster.commit(plan);
+    cluster.commit_plan(plan);
     cluster.expect_accepted(upsert(volume));
     cluster
 }

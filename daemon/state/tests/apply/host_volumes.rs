@@ -26,7 +26,7 @@ fn cluster_with_request(request: VolumeRequest) -> TestCluster {
     let mut cluster = TestCluster::new();
     cluster.expect_accepted(Command::CommandSetRaise(CommandSetRaise { set: 2 }));
     let request = VolumeRequest { kind: "host".into(), source: "data".into(), ..request };
-    cluster.register_with(|job| drop(job.task_groups[0].volumes.insert("data".into(), request)));
+    cluster.register_job_with(|job| drop(job.task_groups[0].volumes.insert("data".into(), request)));
     cluster
 }
 
@@ -66,7 +66,7 @@ fn rejects_a_second_writer_on_a_single_writer_volume() {
     assert_eq!(cluster.place(&[(2, 10)]).placed, 0);
     let mut replacement = Plan { stops: vec![stop(1)], ..cluster.plan(&[(3, 10)]) };
     replacement.placements[0].placements[0].index = 1;
-    assert_eq!(cluster.commit(replacement).placed, 1);
+    assert_eq!(cluster.commit_plan(replacement).placed, 1);
 }
 
 #[test]

@@ -12,16 +12,16 @@ fn purge(cluster: &mut TestCluster) {
 #[test]
 fn only_a_changed_spec_creates_a_version() {
     let mut cluster = TestCluster::new();
-    let first = cluster.register(1);
+    let first = cluster.register_job(1);
     assert!(matches!(first.response, Response::Job { version: 0, changed: true, .. }), "{:?}", first.response);
     let create_index = cluster.index;
-    let unchanged = cluster.register_with(|job| {
+    let unchanged = cluster.register_job_with(|job| {
         job.task_groups[0].count = 1;
         job.submit_time = 99;
     });
     assert!(matches!(unchanged.response, Response::Job { version: 0, changed: false, .. }), "{:?}", unchanged.response);
     assert_eq!(cluster.state.table_index(Table::Jobs), create_index, "nothing was written");
-    cluster.register(2);
+    cluster.register_job(2);
     let job = cluster.job();
     assert_eq!((job.version, job.create_index, job.job_modify_index), (1, create_index, cluster.index));
     let register_enforcing = |enforced_index| {
@@ -44,7 +44,7 @@ fn only_a_changed_spec_creates_a_version() {
 #[test]
 fn retains_six_versions_plus_the_newest_stable_and_tagged_ones() {
     let mut cluster = TestCluster::new();
-    cluster.register(0);
+    cluster.register_job(0);
     cluster.place(&[(1, 10)]);
     cluster.apply(Command::JobStability(JobStability {
         namespace: "default".into(),
@@ -53,7 +53,7 @@ fn retains_six_versions_plus_the_newest_stable_and_tagged_ones() {
         stable: true,
     }));
     for count in 1..=9 {
-        cluster.register(count);
+        cluster.register_job(count);
         if count == 1 {
             cluster.apply(Command::JobStability(JobStability {
                 namespace: "default".into(),
@@ -75,8 +75,8 @@ fn retains_six_versions_plus_the_newest_stable_and_tagged_ones() {
     let versions: Vec<u64> = cluster.state.job_versions("default", "j").map(|job| job.version).collect();
     assert_eq!(versions, [9, 8, 7, 6, 5, 3, 1]);
     assert!(cluster.state.job_version("default", "j", 2).is_none());
-    let pinned_job = cluster.state.job_for_allocation(cluster.stored_allocation(1)).unwrap();
-    assert_eq!(pinned_job.version, 0, "an allocation keeps its version readable");
+    let allocation_job = cluster.state.job_for_allocation(cluster.stored_allocation(1)).unwrap();
+    assert_eq!(allocation_job.version, 0, "an allocation keeps its version readable");
     let duplicate_tag = cluster.apply(Command::JobVersionTag(JobVersionTagSet {
         namespace: "default".into(),
         id: "j".into(),
@@ -91,7 +91,7 @@ fn retains_six_versions_plus_the_newest_stable_and_tagged_ones() {
 fn the_status_of_a_job_follows_its_evaluations_and_allocations() {
     let mut cluster = TestCluster::new();
     let status = |cluster: &TestCluster| cluster.job().status;
-    cluster.register(1);
+    cluster.register_job(1);
     assert_eq!(status(&cluster), JobStatus::Pending);
     cluster.upsert_evaluation(EvaluationStatus::Pending, 1);
     cluster.place(&[(1, 10)]);
@@ -114,7 +114,7 @@ fn the_status_of_a_job_follows_its_evaluations_and_allocations() {
         allocations: vec![allocation_id(1)],
     }));
     assert_eq!(cluster.state.allocations_by_job("default", "j").count(), 0);
-    cluster.register(1);
+    cluster.register_job(1);
     assert_eq!((cluster.job().version, cluster.job().create_index), (0, cluster.index));
 }
 
@@ -127,10 +127,10 @@ fn a_child_is_counted_under_the_parent_of_its_newest_version() {
         (cluster.state.children("default", parent_id).count(), pending_count)
     };
     for parent in ["p", "q"] {
-        cluster.register_with(|job| job.id = parent.into());
+        cluster.register_job_with(|job| job.id = parent.into());
     }
     for (parent, p_children, q_children) in [("", 0, 0), ("p", 1, 0), ("q", 0, 1), ("", 0, 0), ("q", 0, 1)] {
-        cluster.register_with(|job| job.parent_id = parent.into());
+        cluster.register_job_with(|job| job.parent_id = parent.into());
         assert_eq!(
             (children(&cluster, "p"), children(&cluster, "q")),
             ((p_children, p_children as i64), (q_children, q_children as i64))
@@ -149,7 +149,7 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
         [(JobType::Service, false, false), (JobType::Service, true, true), (JobType::Batch, false, true)]
     {
         let mut cluster = TestCluster::new();
-        cluster.register_with(|job| job.kind = kind);
+        cluster.register_job_with(|job| job.kind = kind);
         cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
         let key = NamespacedKey { namespace: "default".into(), id: "j".into() };
         if stopped {
@@ -165,7 +165,7 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
 #[test]
 fn summary_counts_follow_allocation_changes() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     cluster.upsert_evaluation(EvaluationStatus::Pending, 2);
     let counts = |cluster: &TestCluster| cluster.state.job_summary("default", "j").unwrap().summary["web"].clone();
     assert_eq!(counts(&cluster).queued, 2);
@@ -187,9 +187,9 @@ fn summary_counts_follow_allocation_changes() {
 #[test]
 fn a_removed_group_has_no_queued_allocations() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.upsert_evaluation(EvaluationStatus::Complete, 2);
-    cluster.register_with(|job| job.task_groups[0].name = "site".into());
+    cluster.register_job_with(|job| job.task_groups[0].name = "site".into());
     let mut next = evaluation(8, EvaluationStatus::Complete, 0);
     next.queued_allocations = [("site".into(), 1)].into();
     cluster.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![next] }));
@@ -200,11 +200,11 @@ fn a_removed_group_has_no_queued_allocations() {
 #[test]
 fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     cluster.place(&[(1, 10)]);
     cluster.set_client_status(1, ClientStatus::Running);
     purge(&mut cluster);
-    cluster.register(1);
+    cluster.register_job(1);
     let counts = |cluster: &TestCluster| {
         let counts = &cluster.state.job_summary("default", "j").unwrap().summary["web"];
         (counts.running, counts.complete)
@@ -212,7 +212,7 @@ fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
     assert_eq!(counts(&cluster), (0, 0), "the allocation still belongs to the purged job");
     let mut plan = cluster.plan(&[]);
     plan.in_place = vec![InPlaceUpdate { id: allocation_id(1), ..InPlaceUpdate::default() }];
-    cluster.commit(plan);
+    cluster.commit_plan(plan);
     assert_eq!(counts(&cluster), (1, 0));
     cluster.set_client_status(1, ClientStatus::Complete);
     assert_eq!(counts(&cluster), (0, 1));
@@ -221,7 +221,7 @@ fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
 #[test]
 fn latest_deployment_ignores_those_of_a_purged_predecessor() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     let mut plan = cluster.plan(&[]);
     plan.deployment = Some(Deployment {
         id: DeploymentId([5; 16]),
@@ -230,17 +230,17 @@ fn latest_deployment_ignores_those_of_a_purged_predecessor() {
         namespace: "default".into(),
         ..Deployment::default()
     });
-    cluster.commit(plan);
+    cluster.commit_plan(plan);
     purge(&mut cluster);
     assert!(cluster.state.latest_deployment("default", "j").is_some(), "there is no other job");
-    cluster.register(1);
+    cluster.register_job(1);
     assert!(cluster.state.latest_deployment("default", "j").is_none());
 }
 
 #[test]
 fn a_deployment_counts_health_and_success_makes_the_version_stable() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     let id = DeploymentId([5; 16]);
     let group = DeploymentState { desired_total: 2, progress_deadline: Duration(500), ..DeploymentState::default() };
     let job = cluster.job();
@@ -256,7 +256,7 @@ fn a_deployment_counts_health_and_success_makes_the_version_stable() {
     for placement in &mut plan.placements[0].placements {
         placement.deployment_id = id;
     }
-    cluster.commit(plan);
+    cluster.commit_plan(plan);
     let placed_at = cluster.index as i64 * 1_000;
     let state = |cluster: &TestCluster| cluster.state.deployment(id).unwrap().task_groups["web"].clone();
     assert_eq!((state(&cluster).placed_allocs, state(&cluster).require_progress_by), (2, Time(placed_at + 500)));
@@ -287,7 +287,7 @@ fn a_deployment_counts_health_and_success_makes_the_version_stable() {
 #[test]
 fn a_successful_evaluation_cancels_the_blocked_ones_of_its_job() {
     let mut cluster = TestCluster::new();
-    cluster.register(1);
+    cluster.register_job(1);
     let blocked = evaluation(8, EvaluationStatus::Blocked, 1);
     cluster.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![blocked] }));
     let applied = cluster.upsert_evaluation(EvaluationStatus::Complete, 0);
@@ -302,7 +302,7 @@ fn a_successful_evaluation_cancels_the_blocked_ones_of_its_job() {
 #[test]
 fn scaling_creates_a_version_only_when_the_count_differs() {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     let scale = |count| {
         Command::JobScale(JobScale {
             namespace: "default".into(),
@@ -326,7 +326,7 @@ fn a_namespace_can_be_deleted_only_once_its_jobs_are_dead() {
     let mut cluster = TestCluster::new();
     let team = Namespace { name: "team".into(), ..Namespace::default() };
     cluster.apply(Command::NamespaceUpsert(NamespaceUpsert { namespaces: vec![team] }));
-    cluster.register_with(|job| job.namespace = "team".into());
+    cluster.register_job_with(|job| job.namespace = "team".into());
     let delete = || Command::NamespaceDelete(NamespaceDelete { names: vec!["team".into()] });
     assert!(cluster.apply(delete()).response.refused().is_some());
     let stop = JobDeregister { namespace: "team".into(), id: "j".into(), ..JobDeregister::default() };
@@ -339,7 +339,7 @@ fn a_namespace_can_be_deleted_only_once_its_jobs_are_dead() {
 fn scale_and_stop_versions_inherit_the_submission() {
     let mut cluster = TestCluster::new();
     cluster.expect_accepted(Command::CommandSetRaise(CommandSetRaise { set: 2 }));
-    cluster.register(1);
+    cluster.register_job(1);
     let job = Arc::new(Job { priority: 70, ..(*cluster.job()).clone() });
     let submission = Some(JobSubmission { source: "job \"j\" {}".into(), ..JobSubmission::default() });
     cluster.expect_accepted(Command::JobRegister(JobRegister { job, submission, ..JobRegister::default() }));

@@ -2,7 +2,7 @@
 
 use crate::*;
 
-fn sealed(key: u8) -> Ciphertext {
+fn ciphertext(key: u8) -> Ciphertext {
     Ciphertext { key_id: KeyId([key; 16]), data: Bytes(vec![key]) }
 }
 
@@ -17,7 +17,7 @@ fn cluster_with_root_keys() -> TestCluster {
 }
 
 fn set(key: &str, check_index: Option<u64>) -> Command {
-    Command::KvSet(KvSet { key: key.into(), flags: 0, value: sealed(1), check_index })
+    Command::KvSet(KvSet { key: key.into(), flags: 0, value: ciphertext(1), check_index })
 }
 
 fn delete(key: &str, recurse: bool, check_index: Option<u64>) -> Command {
@@ -54,13 +54,13 @@ fn recursive_delete_notifies_watchers_and_raises_their_index() {
 }
 
 #[test]
-fn a_root_key_cannot_be_deleted_until_its_values_are_resealed() {
+fn a_root_key_cannot_be_deleted_until_its_values_are_reencrypted() {
     let mut cluster = cluster_with_root_keys();
     cluster.expect_accepted(set("a", None));
     let modify_index = cluster.index;
     let remove = Command::RootKeyDelete(RootKeyDelete { id: KeyId([1; 16]) });
     cluster.expect_refused(remove.clone());
-    let kv = vec![ResealEntry { id: "a".into(), modify_index, sealed: sealed(2), ..ResealEntry::default() }];
+    let kv = vec![ResealEntry { id: "a".into(), modify_index, ciphertext: ciphertext(2), ..ResealEntry::default() }];
     cluster.expect_accepted(Command::Reseal(Reseal { kv, ..Reseal::default() }));
     assert_eq!(cluster.state.kv("a").unwrap().modify_index, modify_index);
     cluster.expect_accepted(remove);

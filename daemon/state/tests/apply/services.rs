@@ -21,7 +21,7 @@ fn report_services(cluster: &mut TestCluster, id: u8, services: Vec<ServiceInsta
 
 fn cluster_with_two_allocations() -> TestCluster {
     let mut cluster = TestCluster::new();
-    cluster.register(2);
+    cluster.register_job(2);
     cluster.place(&[(1, 10), (2, 10)]);
     cluster
 }
@@ -75,7 +75,7 @@ fn instances_survive_unknown_status_and_are_removed_when_terminal() {
     cluster.set_client_status(1, ClientStatus::Failed);
     assert_eq!(cluster.state.service_count(), 1);
     let lost = AllocationStop { client_status: Some(ClientStatus::Lost), ..stop(2) };
-    cluster.commit(Plan { stops: vec![lost], ..cluster.plan(&[]) });
+    cluster.commit_plan(Plan { stops: vec![lost], ..cluster.plan(&[]) });
     assert_eq!(cluster.state.service_keys().count(), 0);
     assert_eq!(cluster.state.service_index(&ServiceKey::consul("web")), cluster.index);
 }
@@ -135,7 +135,7 @@ fn a_template_engine_needs_the_second_command_set_even_in_a_revert() {
     let register = |job| JobRegister { job, ..JobRegister::default() };
     assert_eq!(Command::JobRegister(register(cluster.job())).required_set(), CommandSet::FIRST);
     let template = Template { engine: "tera".into(), ..Template::default() };
-    cluster.register_with(|job| job.task_groups[0].tasks[0].templates.push(template));
+    cluster.register_job_with(|job| job.task_groups[0].tasks[0].templates.push(template));
     assert_eq!(Command::JobRegister(register(cluster.job())).required_set(), CommandSet::SECOND);
     let revert = DeploymentStatusSet { revert: Some(register(cluster.job())), ..Default::default() };
     assert_eq!(Command::DeploymentStatus(revert).required_set(), CommandSet::SECOND);

@@ -33,7 +33,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Star
         sys::Fork::Parent(child) => {
             drop((child_socket, streams));
             match launcher {
-                Some(launcher) => launcher.supervise(child, spec, &parent_socket),
+                Some(launcher) => launcher.complete_handshake(child, spec, &parent_socket),
                 None => handshake::await_exec(&parent_socket).map(|()| child),
             }
         }

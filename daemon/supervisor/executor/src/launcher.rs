@@ -13,7 +13,7 @@ use nomadd_executor::report::{Stage, StartFailure};
 use nomadd_executor::spec::TaskSpec;
 use nomadd_executor::{CONTROL_FD, LAUNCHER_NAME, handshake, sys};
 
-use crate::seal;
+use crate::read_only_exec;
 
 /// The number of processes during a start: the executor, the launcher, libcontainer's intermediate process and the
 /// container's first process.
@@ -31,7 +31,7 @@ impl Launcher {
         if spec.container.is_none() && spec.mounts.is_empty() {
             return Ok(None);
         }
-        let executor_path = seal::installed_path()
+        let executor_path = read_only_exec::installed_path()
             .map_err(|error| StartFailure::from_message(Stage::Launcher, format_args!("cannot locate it: {error}")))?;
         let limits = RaisedLimits::raise_to(PROCESSES_DURING_START, &spec.cgroups);
         Ok(Some(Self { binary: executor_path.with_file_name(LAUNCHER_NAME), limits }))
@@ -41,14 +41,19 @@ impl Launcher {
     pub fn execute(&self, socket: &UnixStream) -> StartFailure {
         // The executor's own connection occupies `CONTROL_FD`, so `socket` never has that descriptor number.
         let error = match sys::duplicate_to(socket, CONTROL_FD) {
-            Ok(()) => seal::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
+            Ok(()) => read_only_exec::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
             Err(error) => error,
         };
         StartFailure::from_message(Stage::Launcher, format_args!("cannot execute {}: {error}", self.binary.display()))
     }
 
     /// Completes the handshake in the executor and returns the task's process ID. A failure leaves no process behind.
-    pub fn supervise(self, launcher_pid: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, StartFailure> {
+    pub fn complete_handshake(
+        self,
+        launcher_pid: i32,
+        spec: &TaskSpec,
+        socket: &UnixStream,
+    ) -> Result<i32, StartFailure> {
         let result = await_created(launcher_pid, spec, socket).and_then(|pid| {
             self.limits.restore()?;
             handshake::send_start(socket)?;

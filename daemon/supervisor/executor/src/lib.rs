@@ -37,7 +37,7 @@ pub const UNIT_ARGUMENT: &str = "unit";
 
 /// The `argv[0]` of a process that will enter a container. It makes the process re-execute itself from a read-only
 /// mount.
-pub const SEALED_NAME: &str = "nomadd-container";
+pub const READ_ONLY_REEXEC_ARGV0: &str = "nomadd-container";
 
 /// The binary that creates containers and mounts volumes; it is installed in the executor's directory.
 pub const LAUNCHER_NAME: &str = "nomadd-launcher";

@@ -56,8 +56,8 @@ pub fn file_name(task: &str, stream: Stream, index: u64) -> String {
 /// The number of a log file of this task and stream; `None` for any other name.
 pub fn parse_index(name: &str, task: &str, stream: Stream) -> Option<u64> {
     let index = name.strip_prefix(task)?.strip_prefix('.')?.strip_prefix(stream.as_str())?.strip_prefix('.')?;
-    let is_canonical = index.bytes().all(|byte| byte.is_ascii_digit()) && (index == "0" || !index.starts_with('0'));
-    if is_canonical { index.parse().ok() } else { None }
+    let is_plain_decimal = index.bytes().all(|byte| byte.is_ascii_digit()) && (index == "0" || !index.starts_with('0'));
+    if is_plain_decimal { index.parse().ok() } else { None }
 }
 
 /// The regular log files of a stream, oldest first; a missing directory has none.
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_index_accepts_only_the_streams_prefix_and_a_canonical_number() {
+    fn parse_index_accepts_only_the_streams_prefix_and_a_plain_decimal_number() {
         assert_eq!(parse_index("web.stdout.12", "web", Stream::Stdout), Some(12));
         for invalid_name in
             ["web.stdout.", "web.stdout.01", "web.stdout.+1", "web.stderr.1", "web2.stdout.1", ".web.stdout.fifo"]

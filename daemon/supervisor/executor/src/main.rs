@@ -15,8 +15,8 @@ mod journal;
 mod launch;
 mod launcher;
 mod output;
+mod read_only_exec;
 mod run;
-mod seal;
 mod streams;
 mod unit;
 
@@ -35,9 +35,9 @@ fn main() -> ExitCode {
         return create_network_namespace();
     }
     // Re-execute from a read-only mount first, before anything has been read from the agent.
-    let seal_result = seal::reexec_read_only();
-    let as_unit = argument.is_some_and(|arg| arg == UNIT_ARGUMENT);
-    let control = if as_unit { sys::take_standard_input().ok() } else { sys::take_inherited_fd(CONTROL_FD) };
+    let reexec_result = read_only_exec::reexec_read_only();
+    let is_systemd_unit = argument.is_some_and(|arg| arg == UNIT_ARGUMENT);
+    let control = if is_systemd_unit { sys::take_standard_input().ok() } else { sys::take_inherited_fd(CONTROL_FD) };
     let Some(control) = control.map(UnixStream::from) else {
         eprintln!("nomadd-executor {} is started by nomadd, not by hand", env!("CARGO_PKG_VERSION"));
         return ExitCode::from(2);
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return ExitCode::SUCCESS,
         Err(error) => return reject(&control, &error.to_string()),
     };
-    if let Err(error) = seal_result {
+    if let Err(error) = reexec_result {
         return reject(&control, &format!("cannot protect its own binary from containers: {error}"));
     }
     match record.kind().as_str() {

@@ -57,7 +57,7 @@ struct Executor {
     /// Whether a stop has escalated.
     timed_out: bool,
     /// Whether the stop came from the host instead of the agent.
-    interrupted: bool,
+    stopped_by_host: bool,
     /// The OOM kill count when the stop started. Those kills did not terminate the task.
     oom_kills_before_stop: u64,
     /// The main process's exit status, and when it was reaped.
@@ -140,7 +140,7 @@ impl Executor {
             journal,
             kill_at: None,
             timed_out: false,
-            interrupted: false,
+            stopped_by_host: false,
             oom_kills_before_stop: 0,
             main_exit: None,
             closed_streams_loss: LogLoss::default(),
@@ -174,7 +174,7 @@ impl Executor {
                 (None, Some(deadline)) => Some(deadline.saturating_duration_since(Instant::now())),
                 (None, None) => None,
             };
-            self.wait_and_serve(timeout, &mut buffer);
+            self.wait_and_handle_events(timeout, &mut buffer);
             // Reap first, so that a task that exited in time does not count as killed when the executor itself was
             // delayed.
             let remaining_children = self.reap();
@@ -216,7 +216,7 @@ impl Executor {
     }
 
     /// Waits for the next events and handles them.
-    fn wait_and_serve(&mut self, timeout: Option<Duration>, buffer: &mut [u8]) {
+    fn wait_and_handle_events(&mut self, timeout: Option<Duration>, buffer: &mut [u8]) {
         // Retry the loss marker on a timer, because the task may never write again.
         let has_unmarked_loss = self.outputs.iter_mut().any(|output| output.log_with_unmarked_loss().is_some());
         let mut descriptors: Vec<BorrowedFd<'_>> = vec![self.signals.as_fd(), self.state_directory.as_fd()];
@@ -244,7 +244,7 @@ impl Executor {
             while let Some(signal) = sys::next_signal(&mut self.signals) {
                 if signal == libc::SIGTERM {
                     // The host is shutting down, or an operator is stopping executors manually.
-                    self.interrupted |= self.main_exit.is_none() && self.kill_at.is_none();
+                    self.stopped_by_host |= self.main_exit.is_none() && self.kill_at.is_none();
                     let timeout = Duration::from_millis(self.spec.kill_timeout_ms);
                     self.stop(self.spec.kill_signal, timeout);
                 }
@@ -418,7 +418,7 @@ impl Executor {
         let Some((reaped, _)) = self.main_exit.take() else { return ExitCode::FAILURE };
         // Many programs exit with 0 when signalled. An interrupted batch task would then count as complete and never be
         // rerun.
-        let was_interrupted = self.interrupted && (reaped.exit_code, reaped.signal) == (0, 0);
+        let was_interrupted = self.stopped_by_host && (reaped.exit_code, reaped.signal) == (0, 0);
         let exit_report = ExitReport {
             exit_code: reaped.exit_code,
             signal: if was_interrupted { libc::SIGTERM } else { reaped.signal },

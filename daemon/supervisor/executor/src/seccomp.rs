@@ -13,7 +13,7 @@ pub(crate) use default::{CAP_SYS_ADMIN, default_filter};
 pub use interpreter::interpret;
 
 /// Offsets in the kernel's `struct seccomp_data`.
-const NUMBER_OFFSET: u32 = 0;
+const SYSCALL_NUMBER_OFFSET: u32 = 0;
 const ARCHITECTURE_OFFSET: u32 = 4;
 const ARGUMENTS_OFFSET: u32 = 16;
 

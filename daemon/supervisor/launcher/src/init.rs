@@ -40,7 +40,7 @@ struct Task {
     container: ContainerSpec,
     command: Command,
     volumes: Volumes,
-    version: CgroupVersion,
+    cgroup_version: CgroupVersion,
     socket: Rc<UnixStream>,
     /// The host's `/proc`, in which sysctls are not read-only.
     proc: OwnedFd,
@@ -54,13 +54,21 @@ impl Init {
         container: ContainerSpec,
         command: Command,
         volumes: Volumes,
-        version: CgroupVersion,
+        cgroup_version: CgroupVersion,
         socket: Rc<UnixStream>,
     ) -> Result<Self, StartFailure> {
         let proc = paths::open(Path::new("/proc")).map_err(StartFailure::in_container_step("open /proc"))?;
         let outputs = [io::stdout().as_fd().try_clone_to_owned(), io::stderr().as_fd().try_clone_to_owned()];
         let [stdout, stderr] = outputs.map(|output| output.map_err(stdio_error));
-        Ok(Self(Rc::new(Task { container, command, volumes, version, socket, proc, outputs: [stdout?, stderr?] })))
+        Ok(Self(Rc::new(Task {
+            container,
+            command,
+            volumes,
+            cgroup_version,
+            socket,
+            proc,
+            outputs: [stdout?, stderr?],
+        })))
     }
 }
 
@@ -109,13 +117,13 @@ impl Task {
         let container = &self.container;
         let root = paths::open(Path::new("/")).map_err(StartFailure::in_container_step("open the root"))?;
         restrict_dev(container.dev).map_err(StartFailure::in_container_step("set up /dev"))?;
-        if self.version == CgroupVersion::V1 && container.namespaces.cgroup != NamespaceMode::Host {
+        if self.cgroup_version == CgroupVersion::V1 && container.namespaces.cgroup != NamespaceMode::Host {
             for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
                 mount_cgroups_v1(&mount.target, mount.access)
                     .map_err(StartFailure::in_container_step("mount the cgroups"))?;
             }
         }
-        let masks = self.make_masks_writable(&root);
+        let masks = self.make_masked_paths_writable(&root);
         self.volumes.install(&root, &self.proc)?;
         for mask in masks {
             mount_api::set_attributes(mask, mount_api::READ_ONLY, MountScope::Single)
@@ -131,7 +139,7 @@ impl Task {
     }
 
     /// Makes masked directories writable if a volume needs a mount point below them.
-    fn make_masks_writable(&self, root: &OwnedFd) -> Vec<OwnedFd> {
+    fn make_masked_paths_writable(&self, root: &OwnedFd) -> Vec<OwnedFd> {
         let has_volume_below =
             |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);
         let remount_writable = |path: &std::path::PathBuf| {

@@ -19,7 +19,7 @@ pub type Settings = Vec<(String, String, Requirement)>;
 pub struct CgroupPlan {
     /// The cgroups that the task joins.
     pub cgroups: Vec<Cgroup>,
-    targets: Vec<ControllerTarget>,
+    controller_targets: Vec<ControllerTarget>,
 }
 
 impl CgroupPlan {
@@ -29,7 +29,7 @@ impl CgroupPlan {
             setting: failure.context,
             source: std::io::Error::from_raw_os_error(failure.errno),
         })?;
-        self.targets.iter().try_for_each(|target| target.apply(limits))
+        self.controller_targets.iter().try_for_each(|target| target.apply(limits))
     }
 }
 
@@ -51,15 +51,17 @@ pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Resu
         let is_v2 = matches!(controller_root, ControllerRoot::V2(_));
         Some(ControllerTarget { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
     };
-    let targets: Vec<_> = controllers.into_iter().filter_map(target).collect();
+    let controller_targets: Vec<_> = controllers.into_iter().filter_map(target).collect();
     let always_joined = hierarchies.unified.as_deref().into_iter().chain(hierarchies.cpu_accounting());
     let mut cgroups: Vec<Cgroup> = Vec::new();
-    for directory in always_joined.chain(targets.iter().map(|target| &*target.root)).map(|root| root.join(name)) {
+    for directory in
+        always_joined.chain(controller_targets.iter().map(|target| &*target.root)).map(|root| root.join(name))
+    {
         if !cgroups.iter().any(|cgroup| cgroup.directory == directory) {
             cgroups.push(Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() });
         }
     }
-    Ok(CgroupPlan { cgroups, targets })
+    Ok(CgroupPlan { cgroups, controller_targets })
 }
 
 /// Plans the cgroups that a job specifies in place of the task's own. They must exist below the hierarchy roots.
@@ -95,7 +97,7 @@ pub fn for_override(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride)
             })
             .collect(),
     }?;
-    Ok(CgroupPlan { cgroups, targets: Vec::new() })
+    Ok(CgroupPlan { cgroups, controller_targets: Vec::new() })
 }
 
 /// Rejects an invalid list of cores.
@@ -214,7 +216,7 @@ mod tests {
             let unified = hierarchies.unified.as_ref().map(|root| root.join("nomad.slice/x"));
             assert!(unified.is_none_or(|unified| plan.cgroups[0].directory == unified));
             plan.cgroups.iter().for_each(|cgroup| fs::create_dir_all(&cgroup.directory).unwrap());
-            for target in &plan.targets {
+            for target in &plan.controller_targets {
                 if target.is_v2 && target.controller == Controller::Cpu {
                     fs::write(target.directory.join("cpu.max"), "max 100000").unwrap();
                 }

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn parent_must_be_a_slice_at_its_canonical_path() {
+    fn parent_must_be_a_slice_path_that_lists_all_its_ancestors() {
         let slice =
             |parent: &str| ParentSlice::from_cgroup(parent).map(|slice| slice.for_allocation("0a1b2c3d-1111-22"));
         assert_eq!(slice("nomad.slice").as_deref(), Some("nomad-0a1b2c3d1111.slice"));

@@ -119,7 +119,7 @@ fn limit_properties(limits: &Limits, version: CgroupVersion) -> Vec<Property<'st
         memory_bytes,
         memory_max_bytes: _,
         cpu_shares,
-        allocation_shares: _,
+        allocation_cpu_shares: _,
         cores,
         pids,
         core_mhz: _,
@@ -167,7 +167,7 @@ fn limit_properties(limits: &Limits, version: CgroupVersion) -> Vec<Property<'st
 /// slice needs the allocation's total share.
 pub fn for_slice(limits: &Limits) -> Vec<Property<'static>> {
     // On both cgroup versions, 1024 MHz maps to the default weight of 100, which slices of earlier releases have.
-    cpu_weight_property(limits.allocation_shares, CgroupVersion::Legacy).into_iter().collect()
+    cpu_weight_property(limits.allocation_cpu_shares, CgroupVersion::Legacy).into_iter().collect()
 }
 
 fn cpu_weight_property(cpu_shares: u64, version: CgroupVersion) -> Option<Property<'static>> {
@@ -229,7 +229,7 @@ mod tests {
             memory_bytes: Some(1000),
             memory_max_bytes: Some(3000),
             cpu_shares: 1024,
-            allocation_shares: 2048,
+            allocation_cpu_shares: 2048,
             cores: Some("0-2,9".into()),
             pids: Some(9),
             cpu_quota: Some(250_000),

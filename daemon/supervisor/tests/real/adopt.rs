@@ -44,7 +44,8 @@ fn helper_busy_daemon() {
 async fn killing_the_agent_during_starts_leaks_no_task() {
     let host = TestHost::new();
     for round in 0..20 {
-        let mut child = helper_command("adopt::helper_busy_daemon", &host, "").stdout(Stdio::null()).spawn().unwrap();
+        let mut child =
+            agent_process_command("adopt::helper_busy_daemon", &host, "").stdout(Stdio::null()).spawn().unwrap();
         let state_directory_count = || std::fs::read_dir(host.temp_dir.join("state")).map_or(0, Iterator::count);
         wait_until("some tasks are starting", || state_directory_count() > round).await;
         child.kill().unwrap();
@@ -52,7 +53,10 @@ async fn killing_the_agent_during_starts_leaks_no_task() {
         let mut running = 0;
         for number in 0..20 {
             let task = format!("t{number}");
-            match with_timeout(host.direct.adopt(&TestHost::id(&task), &host.state_directory(&task))).await.unwrap() {
+            match with_timeout(host.supervisor.adopt(&TestHost::task_id(&task), &host.state_directory(&task)))
+                .await
+                .unwrap()
+            {
                 AdoptOutcome::Running(handle) => {
                     running += 1;
                     with_timeout(handle.destroy()).await;
@@ -70,7 +74,7 @@ async fn killing_the_agent_during_starts_leaks_no_task() {
     }
 }
 
-fn helper_command(test: &str, host: &TestHost, script: &str) -> Command {
+fn agent_process_command(test: &str, host: &TestHost, script: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
         .args(["--exact", test, "--nocapture"])
@@ -82,14 +86,14 @@ fn helper_command(test: &str, host: &TestHost, script: &str) -> Command {
 }
 
 fn spawn_agent(host: &TestHost, script: &str) -> (Child, i32) {
-    let mut child = helper_command("adopt::helper_daemon", host, script).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = agent_process_command("adopt::helper_daemon", host, script).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let pid = lines.map_while(Result::ok).find_map(|line| line.strip_prefix("started ")?.parse().ok());
     (child, pid.unwrap())
 }
 
 async fn adopt(host: &TestHost) -> AdoptOutcome {
-    with_timeout(host.direct.adopt(&TestHost::id("web"), &host.state_directory("web"))).await.unwrap()
+    with_timeout(host.supervisor.adopt(&TestHost::task_id("web"), &host.state_directory("web"))).await.unwrap()
 }
 
 #[tokio::test]
@@ -114,13 +118,13 @@ async fn task_survives_agent_sigkill_without_losing_output() {
 #[tokio::test]
 async fn exit_status_survives_an_agent_outage() {
     let host = TestHost::new();
-    let gate = host.temp_dir.join("gate");
+    let exit_trigger_file = host.temp_dir.join("gate");
     let (mut child, _) =
-        spawn_agent(&host, &format!("while [ ! -e {} ]; do sleep 0.01; done; exit 42", gate.display()));
+        spawn_agent(&host, &format!("while [ ! -e {} ]; do sleep 0.01; done; exit 42", exit_trigger_file.display()));
     child.kill().unwrap();
     child.wait().unwrap();
     let executor = executor_pid(&host, "web");
-    std::fs::write(gate, "").unwrap();
+    std::fs::write(exit_trigger_file, "").unwrap();
     wait_until("the executor has exited", || !is_alive(executor)).await;
     let AdoptOutcome::Exited(status) = adopt(&host).await else { panic!("the task should have exited") };
     assert_eq!(status.exit_code, 42);
@@ -162,12 +166,12 @@ async fn executor_death_kills_the_task_and_is_reported_in_the_exit_status() {
     }
     let handle = host.start("web", "setsid sleep 1000 & sleep 1000").await;
     wait_until("both processes run", || host.member_pids("web").len() == 3).await;
-    let members = host.member_pids("web");
+    let member_pids = host.member_pids("web");
     kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!(status.error.as_deref(), Some("the task's executor died, so the task was killed"));
     assert_eq!(status.signal, 9);
-    wait_until("all of the task's processes have exited", || members.iter().all(|pid| !is_alive(*pid))).await;
+    wait_until("all of the task's processes have exited", || member_pids.iter().all(|pid| !is_alive(*pid))).await;
     with_timeout(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty());
 }
@@ -180,18 +184,18 @@ async fn nested_cgroups_are_removed_with_the_task() {
     }
     let handle = host.start("web", "setsid sleep 1000 & sleep 1000").await;
     wait_until("both processes run", || host.member_pids("web").len() == 3).await;
-    let members = host.member_pids("web");
+    let member_pids = host.member_pids("web");
     for cgroup in host.cgroups("web") {
         let nested = cgroup.join("below/deep");
         std::fs::create_dir_all(&nested).unwrap();
-        for pid in &members {
+        for pid in &member_pids {
             std::fs::write(nested.join("cgroup.procs"), pid.to_string()).unwrap();
         }
     }
     // Without the executor as their ancestor, the processes can only be found through the nested cgroups.
     kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
     assert_eq!(wait_for_exit(&handle).await.signal, 9);
-    wait_until("all of the task's processes have exited", || members.iter().all(|pid| !is_alive(*pid))).await;
+    wait_until("all of the task's processes have exited", || member_pids.iter().all(|pid| !is_alive(*pid))).await;
     with_timeout(handle.destroy()).await;
     assert!(host.cgroups("web").is_empty());
 }
@@ -204,7 +208,7 @@ async fn adoption_detects_an_executor_that_died_while_the_agent_was_down() {
     }
     let (mut child, pid) = spawn_agent(&host, "setsid sleep 1000 & sleep 1000");
     wait_until("both processes run", || host.member_pids("web").len() == 3).await;
-    let members = host.member_pids("web");
+    let member_pids = host.member_pids("web");
     child.kill().unwrap();
     child.wait().unwrap();
     kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
@@ -216,8 +220,8 @@ async fn adoption_detects_an_executor_that_died_while_the_agent_was_down() {
         AdoptOutcome::Running(handle) => assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL),
         other => panic!("{other:?}"),
     }
-    wait_until("all of the task's processes have exited", || members.iter().all(|pid| !is_alive(*pid))).await;
-    with_timeout(host.direct.remove_leftovers(&TestHost::id("web"), &host.state_directory("web"))).await;
+    wait_until("all of the task's processes have exited", || member_pids.iter().all(|pid| !is_alive(*pid))).await;
+    with_timeout(host.supervisor.remove_leftovers(&TestHost::task_id("web"), &host.state_directory("web"))).await;
     assert!(host.cgroups("web").is_empty());
 }
 
@@ -256,14 +260,14 @@ async fn adoption_reports_never_started_and_rebooted_tasks_as_lost() {
     std::fs::write(host.state_directory("web").join(nomadd_executor::STATE_FILE), earlier_boot_state).unwrap();
     assert!(matches!(adopt(&host).await, AdoptOutcome::Lost(LossReason::Rebooted)));
     std::fs::write(host.state_directory("web").join(nomadd_executor::STATE_FILE), "garbage").unwrap();
-    assert!(host.direct.adopt(&TestHost::id("web"), &host.state_directory("web")).await.is_err());
+    assert!(host.supervisor.adopt(&TestHost::task_id("web"), &host.state_directory("web")).await.is_err());
 }
 
 #[tokio::test]
 async fn remove_leftovers_affects_only_the_given_task() {
     let host = TestHost::new();
     let (removed, unaffected) = (host.start("web", "sleep 1000").await, host.start("other", "sleep 1000").await);
-    with_timeout(host.direct.remove_leftovers(&TestHost::id("web"), &host.state_directory("web"))).await;
+    with_timeout(host.supervisor.remove_leftovers(&TestHost::task_id("web"), &host.state_directory("web"))).await;
     assert_eq!(wait_for_exit(&removed).await.signal, 9);
     assert!(host.cgroups("web").is_empty() && !host.state_directory("web").exists());
     assert!(unaffected.exit_status().is_none() && is_alive(unaffected.pid().unwrap()));

@@ -67,7 +67,8 @@ async fn bench_units() {
     let restarted_supervisor = Systemd::connect(&config, Runtime::real(2)).await.unwrap();
     for number in 0..200 {
         let task = format!("m{number}");
-        let adopted = restarted_supervisor.adopt(&TestHost::id(&task), &host.state_directory(&task)).await.unwrap();
+        let adopted =
+            restarted_supervisor.adopt(&TestHost::task_id(&task), &host.state_directory(&task)).await.unwrap();
         assert!(matches!(adopted, AdoptOutcome::Running(_)));
     }
     print_result(
@@ -109,7 +110,7 @@ async fn bench() {
     let mut start_latencies = Vec::new();
     for number in 0..300 {
         let started_at = Instant::now();
-        let handle = host.direct.start(spec(&format!("s{number}"), "exec true")).await.unwrap();
+        let handle = host.supervisor.start(spec(&format!("s{number}"), "exec true")).await.unwrap();
         start_latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
         wait_for_exit(&handle).await;
     }
@@ -122,7 +123,7 @@ async fn bench() {
         let mut spec = spec(&format!("b{number}"), "");
         (spec.program, spec.argv) = ("/bin/true".into(), vec!["true".into()]);
         async {
-            let handle = host.direct.start(spec).await.unwrap();
+            let handle = host.supervisor.start(spec).await.unwrap();
             wait_for_exit(&handle).await
         }
     });
@@ -131,7 +132,7 @@ async fn bench() {
 
     let mut handles = Vec::new();
     for number in 0..100 {
-        handles.push(host.direct.start(spec(&format!("m{number}"), "echo x; exec sleep 1000")).await.unwrap());
+        handles.push(host.supervisor.start(spec(&format!("m{number}"), "echo x; exec sleep 1000")).await.unwrap());
     }
     let memory_samples: Vec<_> =
         (0..100).map(|number| memory_kib(executor_pid(&host, &format!("m{number}")))).collect();
@@ -156,13 +157,13 @@ async fn bench() {
 
     let (lines, script) = (20_000_000.0, "exec seq 1 20000000");
     let started_at = Instant::now();
-    let handle = host.direct.start(spec("lines", script)).await.unwrap();
+    let handle = host.supervisor.start(spec("lines", script)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     let seconds = started_at.elapsed().as_secs_f64();
     assert_eq!(status.log_loss.bytes, 0);
     print_result("log, lines of 8 bytes (bound by the task, seq)", lines / seconds / 1e6, "M lines/s");
     let started_at = Instant::now();
-    let handle = host.direct.start(spec("bytes", "exec head -c 4000000000 /dev/zero")).await.unwrap();
+    let handle = host.supervisor.start(spec("bytes", "exec head -c 4000000000 /dev/zero")).await.unwrap();
     wait_for_exit(&handle).await;
     print_result("log, bytes in 10 MB files, 10 kept", 4000.0 / started_at.elapsed().as_secs_f64(), "MB/s");
 }

@@ -53,7 +53,8 @@ fn container_spec(
 }
 
 async fn run_in_container(host: &TestHost, script: &str, configure: impl FnOnce(&mut ContainerSpec)) -> String {
-    let status = wait_for_exit(&host.direct.start(container_spec(host, "web", script, configure)).await.unwrap()).await;
+    let status =
+        wait_for_exit(&host.supervisor.start(container_spec(host, "web", script, configure)).await.unwrap()).await;
     let (out, err) = (host.stdout("web"), host.log("web", nomadd_supervisor::logs::Stream::Stderr));
     fs::remove_dir_all(host.temp_dir.join("logs")).unwrap();
     fs::create_dir(host.temp_dir.join("logs")).unwrap();
@@ -220,7 +221,8 @@ async fn mounts_match_the_spec_and_symlinks_cannot_escape_the_root() {
     let mount_beneath = |container: &mut ContainerSpec| {
         container.mounts.push(Mount { source, ..bind(Path::new("/"), "/c", Access::ReadOnly) });
     };
-    let error = with_timeout(host.direct.start(container_spec(&host, "web", "true", mount_beneath))).await.unwrap_err();
+    let error =
+        with_timeout(host.supervisor.start(container_spec(&host, "web", "true", mount_beneath))).await.unwrap_err();
     assert!(error.error_chain().contains("data/away at /c"), "{}", error.error_chain());
     assert!(!error.is_recoverable());
 }
@@ -254,7 +256,7 @@ async fn applies_read_only_root_devices_and_working_directory() {
     let script = "pwd; touch x 2>/dev/null || echo ro; head -c 2 /dev/nothing | wc -c";
     let mut spec = container_spec(&host, "web", script, configure);
     spec.working_directory = "/srv/here".into();
-    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "/srv/here\nro\n2\n");
 }
 
@@ -281,7 +283,7 @@ async fn later_host_mounts_follow_the_propagation_mode() {
         }
     };
     let script = "while [ ! -e /s/late/come ]; do sleep 0.01; done; ls /p/late | wc -l";
-    let handle = host.direct.start(container_spec(&host, "web", script, configure)).await.unwrap();
+    let handle = host.supervisor.start(container_spec(&host, "web", script, configure)).await.unwrap();
     run_command(&["mount", "-t", "tmpfs", "x", host_mount.to_str().unwrap()]);
     fs::write(host_mount.join("come"), "").unwrap();
     let status = wait_for_exit(&handle).await;
@@ -311,7 +313,7 @@ async fn later_mounts_of_a_task_without_a_container_follow_the_propagation_mode(
     {
         spec.mounts.push(Mount { propagation, ..Mount::bind(&data, host.temp_dir.join(name), Access::ReadWrite) });
     }
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     run_command(&["mount", "-t", "tmpfs", "x", host_mount.to_str().unwrap()]);
     fs::write(host_mount.join("come"), "").unwrap();
     let status = wait_for_exit(&handle).await;
@@ -341,7 +343,10 @@ async fn program_is_resolved_inside_the_root_and_errors_name_it() {
     fs::write(local.join("plain"), "x").unwrap();
     write_executable(&local.join("script"), b"#!/no/interpreter\n");
     for program in ["sh", "/bin/sh", "mine"] {
-        assert!(wait_for_exit(&host.direct.start(spec_for(program)).await.unwrap()).await.is_success(), "{program}");
+        assert!(
+            wait_for_exit(&host.supervisor.start(spec_for(program)).await.unwrap()).await.is_success(),
+            "{program}"
+        );
     }
     for (program, expected) in [
         ("/no/such", "command \"/no/such\" not found inside the task's root"),
@@ -382,12 +387,12 @@ async fn exec_has_the_containers_privileges_before_and_after_an_agent_restart() 
     };
     let mut spec = container_spec(&host, "web", "echo up; while :; do sleep 0.1; done", configure);
     spec.working_directory = "/work".into();
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     let script = "hostname; pwd; id -u; ls -d /root 2>/dev/null; tr '\\0' ' ' < /proc/1/cmdline; grep CapBnd /proc/self/status; \
         grep -c : /proc/self/cgroup; exit 5";
     let restarted_host = host.restarted();
     let AdoptOutcome::Running(adopted) =
-        restarted_host.direct.adopt(&TestHost::id("web"), &host.state_directory("web")).await.unwrap()
+        restarted_host.supervisor.adopt(&TestHost::task_id("web"), &host.state_directory("web")).await.unwrap()
     else {
         panic!("the task should be running");
     };
@@ -426,7 +431,7 @@ async fn children_of_an_exec_command_exit_with_its_session() {
     if host.skip_without_cgroups() {
         return;
     }
-    let handle = host.direct.start(container_spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
+    let handle = host.supervisor.start(container_spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
     let command = ["sh", "-c", "sleep 1000 & echo up; wait"];
     let mut session = with_timeout(handle.exec(exec_request(&command, None))).await.unwrap();
     with_timeout(session.stdout.read_exact(&mut [0; 3])).await.unwrap();
@@ -443,14 +448,17 @@ async fn builtin_init_forwards_signals_and_killing_pid_1_kills_all_processes() {
     let host = TestHost::new();
     let script = "(sleep 0.01 &); trap 'echo got; exit 4' TERM; echo $$; while :; do sleep 0.02; done";
     let spec = container_spec(&host, "web", script, |container| container.init = Init::Minimal);
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     wait_until("the trap is set", || !host.stdout("web").is_empty()).await;
     handle.stop(libc::SIGTERM, std::time::Duration::from_secs(50)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.timed_out), (4, false), "{status:?}");
     assert_eq!(host.stdout("web"), "2\ngot\n");
-    let handle =
-        host.direct.start(container_spec(&host, "two", "setsid sleep 1000 & exec sleep 1000", |_| ())).await.unwrap();
+    let handle = host
+        .supervisor
+        .start(container_spec(&host, "two", "setsid sleep 1000 & exec sleep 1000", |_| ()))
+        .await
+        .unwrap();
     handle.stop(libc::SIGTERM, std::time::Duration::from_millis(50)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert_eq!((status.exit_code, status.signal), (137, 9));
@@ -463,7 +471,7 @@ async fn a_stuck_task_whose_executor_died_is_not_reported_as_exited() {
         return;
     }
     let host = TestHost::new();
-    let handle = host.direct.start(container_spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
+    let handle = host.supervisor.start(container_spec(&host, "web", "exec sleep 1000", |_| ())).await.unwrap();
     let pid = handle.pid().unwrap().to_string();
     // A container's PID 1 cannot exit until all its other processes are reaped, and this one's parent is stopped.
     let mut nsenter = std::process::Command::new("nsenter");
@@ -475,11 +483,11 @@ async fn a_stuck_task_whose_executor_died_is_not_reported_as_exited() {
     let stat = format!("/proc/{parent}/stat");
     wait_until("nsenter is stopped", || fs::read_to_string(&stat).unwrap().contains(") T ")).await;
     kill(executor_pid(&host, "web"), libc::SIGKILL).unwrap();
-    let (restarted_host, id, state) = (host.restarted(), TestHost::id("web"), host.state_directory("web"));
+    let (restarted_host, id, state) = (host.restarted(), TestHost::task_id("web"), host.state_directory("web"));
     // Longer than the retries to remove a cgroup take.
     let wait_limit = std::time::Duration::from_secs(6);
     let (wait_result, adopt_result) =
-        tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.direct.adopt(&id, &state)));
+        tokio::join!(timeout(wait_limit, handle.wait()), with_timeout(restarted_host.supervisor.adopt(&id, &state)));
     let is_stuck = matches!(&adopt_result, Ok(AdoptOutcome::Running(adopted)) if adopted.exit_status().is_none());
     kill(parent, libc::SIGCONT).unwrap();
     nsenter_child.wait().unwrap();
@@ -493,7 +501,7 @@ async fn a_stuck_task_whose_executor_died_is_not_reported_as_exited() {
     for handle in [handle, adopted] {
         assert_eq!(wait_for_exit(&handle).await.signal, libc::SIGKILL);
     }
-    let outcome = with_timeout(restarted_host.direct.adopt(&id, &state)).await.unwrap();
+    let outcome = with_timeout(restarted_host.supervisor.adopt(&id, &state)).await.unwrap();
     match outcome {
         AdoptOutcome::Lost(LossReason::ExecutorDied) => {}
         // A task whose processes are slow to exit is adopted as running.
@@ -513,7 +521,7 @@ async fn memory_of_a_container_is_limited_and_counted() {
     }
     let mut spec = container_spec(&host, "web", "exec perl -e '$x = \"a\" x 100_000_000'", |_| ());
     spec.limits = Limits { memory_bytes: Some(32 << 20), cpu_shares: 100, ..Limits::default() };
-    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     assert!(status.oom_killed && status.exit_code == 137, "{status:?}");
 }
 
@@ -528,7 +536,7 @@ async fn a_task_without_a_container_can_have_private_mounts() {
     fs::create_dir_all(&mount_point).unwrap();
     let mut spec = host.spec("web", &format!("echo x > {}/new; sleep 1000", mount_point.display()));
     spec.mounts = vec![Mount::bind(&data, &mount_point, Access::ReadWrite)];
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     wait_until("the task has written the file", || data.join("new").exists()).await;
     assert!(!mount_point.join("new").exists(), "only the task sees the mount");
     let mut session = with_timeout(
@@ -551,7 +559,7 @@ async fn bench_containers() {
     for number in 0..100 {
         let spec = container_spec(&host, "web", "exec true", |container| container.seccomp = Seccomp::Default);
         let started_at = std::time::Instant::now();
-        let handle = host.direct.start(spec).await.unwrap();
+        let handle = host.supervisor.start(spec).await.unwrap();
         start_latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
         wait_for_exit(&handle).await;
         assert!(number < 100);

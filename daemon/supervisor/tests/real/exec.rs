@@ -49,7 +49,7 @@ async fn command_inherits_the_tasks_nofile_limit() {
     let host = TestHost::new();
     let mut spec = host.spec("web", "exec sleep 1000");
     spec.rlimits = vec![Rlimit { resource: libc::RLIMIT_NOFILE, soft: 100, hard: 200 }];
-    let task = host.direct.start(spec).await.unwrap();
+    let task = host.supervisor.start(spec).await.unwrap();
     let session = exec(&host, &task, "ulimit -n", None).await;
     assert_eq!(read_all(session.stdout).await, "100\n");
     task.destroy().await;

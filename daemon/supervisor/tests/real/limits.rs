@@ -9,7 +9,7 @@ use crate::support::{TestHost, is_alive, wait_for_exit, wait_until};
 
 /// Returns true and prints a notice if the host lacks the controller.
 fn skip_without_controller(host: &TestHost, controller: Controller) -> bool {
-    let missing = host.direct.enforcement().missing().find(|(candidate, _)| *candidate == controller);
+    let missing = host.supervisor.enforcement().missing().find(|(candidate, _)| *candidate == controller);
     if let Some((_, reason)) = missing {
         eprintln!("SKIPPED: {reason}");
     }
@@ -26,7 +26,7 @@ fn can_lower_oom_score() -> bool {
 async fn start_with_limits(host: &TestHost, script: &str, limits: Limits) -> Handle {
     let mut spec = host.spec("web", script);
     spec.limits = limits;
-    host.direct.start(spec).await.unwrap()
+    host.supervisor.start(spec).await.unwrap()
 }
 
 fn memory_limits(bytes: u64) -> Limits {
@@ -102,8 +102,8 @@ async fn pids_limit_is_enforced_and_reported() {
     }
     let script = "for i in 1 2 3 4 5 6 7 8 9; do sleep 1000 & done; echo unreachable";
     let handle = start_with_limits(&host, script, Limits { pids: Some(5), ..Limits::default() }).await;
-    let mut conditions = handle.warnings();
-    crate::support::with_timeout(conditions.wait_for(|conditions| conditions.pids_exhausted)).await.unwrap();
+    let mut warnings = handle.warnings();
+    crate::support::with_timeout(warnings.wait_for(|warnings| warnings.pids_exhausted)).await.unwrap();
     let status = wait_for_exit(&handle).await;
     assert!(!status.is_success());
     assert_eq!(host.stdout("web"), "");
@@ -180,7 +180,7 @@ async fn cpu_shares_are_written_and_usage_is_read() {
     wait_until("the task has used CPU and memory", || host.stdout("web") == "done\n").await;
     let usage = handle.stats().await.unwrap();
     assert!(usage.cpu_total_ns > 1_000_000 && usage.cpu_total_ns >= usage.cpu_user_ns, "{usage:?}");
-    assert!(usage.rss > 4_000_000 && usage.usage >= usage.rss && usage.max_usage >= usage.rss, "{usage:?}");
+    assert!(usage.rss > 4_000_000 && usage.memory_total >= usage.rss && usage.memory_peak >= usage.rss, "{usage:?}");
     assert!(usage.pids.contains(&handle.pid().unwrap()));
     assert_eq!(usage.measured_controllers, [Controller::Cpu, Controller::Memory]);
     handle.destroy().await;
@@ -193,13 +193,13 @@ async fn a_new_run_replaces_the_cgroups_of_an_earlier_run() {
         return;
     }
     let first = host.start("web", "setsid sleep 1000 & sleep 1000").await;
-    let members = host.member_pids("web");
+    let member_pids = host.member_pids("web");
     let mut spec = host.spec("web", "echo fresh");
     spec.state_directory = host.state_directory("second");
-    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
     assert_eq!(wait_for_exit(&first).await.signal, 9);
-    wait_until("the earlier run's processes have exited", || members.iter().all(|pid| !is_alive(*pid))).await;
+    wait_until("the earlier run's processes have exited", || member_pids.iter().all(|pid| !is_alive(*pid))).await;
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn task_joins_an_override_cgroup_without_removing_it() {
     };
     let mut spec = host.spec("web", "cat /proc/self/cgroup; setsid sleep 1000 &");
     spec.cgroup_override = Some(CgroupOverride::V2(host.cgroup_parent.clone()));
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     assert!(wait_for_exit(&handle).await.is_success());
     assert!(host.stdout("web").contains(&format!("0::/{}\n", host.cgroup_parent)), "{}", host.stdout("web"));
     let directory = root.join(&host.cgroup_parent);
@@ -231,12 +231,12 @@ async fn unenforced_note_lists_the_missing_controllers() {
     let host = TestHost::new();
     let limits = Limits { cores: Some("0".into()), pids: Some(1), ..memory_limits(1) };
     let missing: Vec<_> = host
-        .direct
+        .supervisor
         .enforcement()
         .missing()
         .filter(|(controller, _)| *controller != Controller::Io)
         .map(|(controller, _)| controller.to_string())
         .collect();
     let expected = if missing.is_empty() { None } else { Some(format!("not enforced: {}", missing.join(", "))) };
-    assert_eq!(host.direct.enforcement().unenforced_note(&limits), expected);
+    assert_eq!(host.supervisor.enforcement().unenforced_note(&limits), expected);
 }

@@ -21,7 +21,7 @@ async fn no_byte_is_lost_over_many_lines_and_files() {
     let mut spec = host.spec("web", "seq 1 200000");
     spec.log.max_files = 1000;
     spec.log.max_file_size_bytes = 10_000;
-    wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert!(files.len() > 100);
     assert!(files.iter().all(|file| file.size <= 10_000));
@@ -36,7 +36,7 @@ async fn only_the_newest_files_are_kept() {
     let mut spec = host.spec("web", "seq 1 10000");
     spec.log.max_files = 3;
     spec.log.max_file_size_bytes = 1000;
-    wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     let files = list(&host.temp_dir.join("logs"), "web", Stream::Stdout).unwrap();
     assert_eq!(files.len(), 3);
     assert!(host.stdout("web").ends_with("9999\n10000\n"));
@@ -57,7 +57,7 @@ async fn disabled_logs_leave_no_file() {
     let host = TestHost::new();
     let mut spec = host.spec("web", "seq 1 100000");
     spec.log.disabled = true;
-    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await.is_success());
     assert!(fs::read_dir(host.temp_dir.join("logs")).unwrap().next().is_none());
 }
 
@@ -67,7 +67,7 @@ async fn task_survives_removal_of_its_log_directory_and_the_loss_is_counted() {
     let script = format!("rm -r {0}/logs; seq 1 100000; exit 3", host.temp_dir.display());
     let mut spec = host.spec("web", &script);
     spec.log.max_file_size_bytes = 1000;
-    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     assert_eq!(status.exit_code, 3);
     assert!(status.log_loss.bytes > 500_000 && status.log_loss.lines > 90_000, "{status:?}");
 }
@@ -103,7 +103,7 @@ async fn full_disk_removes_the_oldest_rotated_files_without_losing_lines() {
     let Some(_disk) = SmallDisk::mount(&logs, 400) else { return };
     let mut spec = host.spec("web", "echo first >&2; seq 1 200000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (100, 50_000);
-    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     assert_eq!(status.log_loss.bytes, 0, "{status:?}");
     let text = host.stdout("web");
     let numbers: Vec<u32> = text.lines().map(|line| line.parse().unwrap()).collect();
@@ -125,9 +125,9 @@ async fn full_disk_without_rotated_files_drops_and_counts_whole_lines() {
         logs.display()
     );
     let handle = host.start("web", &script).await;
-    let mut conditions = handle.warnings();
-    crate::support::with_timeout(conditions.changed()).await.unwrap();
-    assert!(conditions.borrow().log_loss.lines > 0);
+    let mut warnings = handle.warnings();
+    crate::support::with_timeout(warnings.changed()).await.unwrap();
+    assert!(warnings.borrow().log_loss.lines > 0);
     fs::remove_file(&filler).unwrap();
     let status = wait_for_exit(&handle).await;
     let text = host.stdout("web");

@@ -16,7 +16,7 @@ async fn task_gets_exactly_its_arguments_environment_and_working_directory() {
     spec.env.insert("A".into(), "b c".into());
     spec.umask = 0o027;
     spec.rlimits = vec![Rlimit { resource: 7, soft: 100, hard: 200 }];
-    let status = wait_for_exit(&host.direct.start(spec).await.unwrap()).await;
+    let status = wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await;
     assert!(status.is_success(), "{status:?}");
     let temp_dir = host.temp_dir.display();
     let expected = format!("zero one\ntwo b c\n{temp_dir}\n0027\n4\nA=b c\nPATH=/usr/bin:/bin\nPWD={temp_dir}\n100\n");
@@ -95,7 +95,7 @@ async fn a_task_runs_as_its_user_with_that_users_groups() {
     let mut spec = host.spec("web", "id -u; id -g; id -G; cat /proc/self/oom_score_adj");
     spec.user = Some("daemon".into());
     spec.oom_score_adj = 300;
-    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "1\n1\n1\n300\n");
 }
 
@@ -106,7 +106,7 @@ async fn a_large_environment_is_passed_intact_and_an_oversized_one_is_rejected()
     for number in 0..8 {
         spec.env.insert(format!("BIG{number}"), "x".repeat(100_000));
     }
-    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await.is_success());
     assert_eq!(host.stdout("web"), "100000 100000\n");
     let mut spec = host.spec("web", "true");
     spec.env.insert("BIG".into(), "x".repeat(200_000));
@@ -156,7 +156,7 @@ async fn two_hundred_concurrent_tasks_report_their_own_exit_codes() {
         let task = format!("t{number}");
         let spec = host.spec(&task, &format!("exit {}", number % 100));
         async {
-            let handle = host.direct.start(spec).await.unwrap();
+            let handle = host.supervisor.start(spec).await.unwrap();
             wait_for_exit(&handle).await.exit_code
         }
     });

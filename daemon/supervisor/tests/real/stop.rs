@@ -82,8 +82,8 @@ async fn exit_is_reported_only_after_all_processes_have_exited() {
         return;
     };
     std::fs::write(host.temp_dir.join("go"), "").unwrap();
-    let mut conditions = handle.warnings();
-    with_timeout(conditions.wait_for(|conditions| conditions.has_stuck_processes)).await.unwrap();
+    let mut warnings = handle.warnings();
+    with_timeout(warnings.wait_for(|warnings| warnings.has_stuck_processes)).await.unwrap();
     assert!(is_alive(child) && handle.exit_status().is_none());
     drop(freezer);
     let status = wait_for_exit(&handle).await;
@@ -145,7 +145,7 @@ async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
     let host = TestHost::new();
     let mut spec = host.spec("web", "sleep 1000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (1, 1 << 20);
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     let stdout_path = format!("/proc/{}/fd/1", handle.pid().unwrap());
     let mut output = std::fs::File::options().write(true).open(stdout_path).unwrap();
     let writer = std::thread::spawn(move || {

@@ -50,7 +50,7 @@ pub fn executor_path() -> PathBuf {
 pub struct TestHost {
     pub temp_dir: PathBuf,
     pub cgroup_parent: String,
-    pub direct: DirectSupervisor,
+    pub supervisor: DirectSupervisor,
     cleanup_on_drop: bool,
 }
 
@@ -68,8 +68,8 @@ impl TestHost {
         fs::create_dir_all(temp_dir.join("logs")).unwrap();
         let config =
             Config { cgroup_parent: cgroup_parent.to_owned(), executor: Some(executor_path()), ..Config::default() };
-        let direct = DirectSupervisor::new(&config, Runtime::real(2)).unwrap();
-        Self { temp_dir, cgroup_parent: cgroup_parent.to_owned(), direct, cleanup_on_drop: false }
+        let supervisor = DirectSupervisor::new(&config, Runtime::real(2)).unwrap();
+        Self { temp_dir, cgroup_parent: cgroup_parent.to_owned(), supervisor, cleanup_on_drop: false }
     }
 
     /// Simulates an agent restart.
@@ -77,7 +77,7 @@ impl TestHost {
         Self::open(self.temp_dir.clone(), &self.cgroup_parent)
     }
 
-    pub fn id(task: &str) -> TaskHandleId {
+    pub fn task_id(task: &str) -> TaskHandleId {
         TaskHandleId::new("0a1b2c3d-1111-2222-3333-444455556666", task)
     }
 
@@ -87,7 +87,7 @@ impl TestHost {
 
     pub fn spec(&self, task: &str, script: &str) -> ProcessSpec {
         ProcessSpec {
-            id: Self::id(task),
+            id: Self::task_id(task),
             labels: Labels::default(),
             program: "/bin/sh".into(),
             argv: vec!["sh".into(), "-c".into(), script.into()],
@@ -107,7 +107,7 @@ impl TestHost {
             cgroup_override: None,
             oom_score_adj: 0,
             rlimits: Vec::new(),
-            network: None,
+            network_namespace: None,
             umask: 0o022,
             state_directory: self.state_directory(task),
             kill_signal: 2,
@@ -116,11 +116,11 @@ impl TestHost {
     }
 
     pub async fn start(&self, task: &str, script: &str) -> Handle {
-        self.direct.start(self.spec(task, script)).await.unwrap()
+        self.supervisor.start(self.spec(task, script)).await.unwrap()
     }
 
     pub async fn start_error(&self, spec: ProcessSpec) -> StartError {
-        let error = with_timeout(self.direct.start(spec.clone())).await.unwrap_err();
+        let error = with_timeout(self.supervisor.start(spec.clone())).await.unwrap_err();
         assert!(self.cgroups(&spec.id.task).is_empty(), "a failed start leaves no cgroup");
         error
     }
@@ -137,7 +137,7 @@ impl TestHost {
 
     /// Returns true and prints a notice if cgroups are unavailable.
     pub fn skip_without_cgroups(&self) -> bool {
-        let is_unavailable = self.direct.cgroup_version() == 0;
+        let is_unavailable = self.supervisor.cgroup_version() == 0;
         if is_unavailable {
             eprintln!("SKIPPED: cannot create cgroups on this host");
         }
@@ -146,7 +146,7 @@ impl TestHost {
 
     /// The cgroup directories of a task that exist.
     pub fn cgroups(&self, task: &str) -> Vec<PathBuf> {
-        let name = Path::new(&self.cgroup_parent).join(Self::id(task).cgroup_name());
+        let name = Path::new(&self.cgroup_parent).join(Self::task_id(task).cgroup_name());
         self.hierarchy_roots().into_iter().map(|root| root.join(&name)).filter(|path| path.is_dir()).collect()
     }
 

@@ -38,7 +38,7 @@ pub enum Checksum {
     /// The sum itself.
     Sum(HashValue),
     /// The URL of a checksum file in the format of `sha256sum`.
-    List(String),
+    FileUrl(String),
 }
 
 impl Checksum {
@@ -50,7 +50,7 @@ impl Checksum {
             return HashValue::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(usage));
         };
         if name == "file" && (value.starts_with("http://") || value.starts_with("https://")) {
-            return Ok(Self::List(value.to_owned()));
+            return Ok(Self::FileUrl(value.to_owned()));
         }
         let entry = ALGORITHMS.into_iter().find(|(_, candidate, _)| candidate.eq_ignore_ascii_case(name));
         let (algorithm, name, digits) = entry.ok_or_else(|| invalid(usage))?;

@@ -23,7 +23,7 @@ pub enum Format {
     /// A zip archive.
     Zip,
     /// One compressed file.
-    Single(Compression),
+    CompressedFile(Compression),
 }
 
 /// The formats by extension. An extension precedes any that is its suffix.
@@ -38,10 +38,10 @@ const FORMATS: [(&str, Format); 14] = [
     ("tar.zst", Format::Tar(Some(Compression::Zstd))),
     ("tzst", Format::Tar(Some(Compression::Zstd))),
     ("zip", Format::Zip),
-    ("gz", Format::Single(Compression::Gzip)),
-    ("bz2", Format::Single(Compression::Bzip2)),
-    ("xz", Format::Single(Compression::Xz)),
-    ("zst", Format::Single(Compression::Zstd)),
+    ("gz", Format::CompressedFile(Compression::Gzip)),
+    ("bz2", Format::CompressedFile(Compression::Bzip2)),
+    ("xz", Format::CompressedFile(Compression::Xz)),
+    ("zst", Format::CompressedFile(Compression::Zstd)),
 ];
 
 impl Compression {

@@ -14,7 +14,7 @@ pub struct ImageSource {
     /// The user name and password from the task's `auth` block.
     pub task_auth: Option<(String, String)>,
     /// Whether to pull anonymously if the agent's credentials cannot be read.
-    pub soft_fail: bool,
+    pub auth_soft_fail: bool,
     /// Whether to pull or load the image even if it is already stored.
     pub force_pull: bool,
     /// An archive in the task's directory to load instead of pulling.
@@ -58,7 +58,7 @@ impl ImageSource {
         Ok(Self {
             task_auth,
             insecure,
-            soft_fail: config.is_true("auth_soft_fail"),
+            auth_soft_fail: config.is_true("auth_soft_fail"),
             force_pull: force_pull || is_floating_tag || may_differ_from_stored || config.is_true("force_pull"),
             load,
             timeout: config.duration("image_pull_timeout"),
@@ -89,7 +89,7 @@ mod tests {
         };
         assert!(force_pull(json!({"image": "redis:7", "load": "image.tar"})));
         assert!(!force_pull(json!({"image": "redis:7"})));
-        let pinned = format!("redis@{}", Digest::compute(b"x"));
-        assert!(!force_pull(json!({"image": pinned, "load": "image.tar"})));
+        let digest_reference = format!("redis@{}", Digest::compute(b"x"));
+        assert!(!force_pull(json!({"image": digest_reference, "load": "image.tar"})));
     }
 }

@@ -222,7 +222,7 @@ mod tests {
 
     fn check(mut config: Value) -> Result<(), String> {
         config["image"] = json!("x");
-        let config = ConfigReader::as_written("docker", &KEYS, &config).unwrap();
+        let config = ConfigReader::before_interpolation("docker", &KEYS, &config).unwrap();
         reject_unsupported(&config).map_err(|error| error.to_string())
     }
 

@@ -34,14 +34,14 @@ pub enum MountSource {
         /// The volume's name. An anonymous volume is removed with its container.
         name: Option<String>,
         /// Whether a new volume is populated with the image's files at the target.
-        copy: bool,
+        copy_image_files: bool,
     },
     /// A file system that Docker's `local` volume driver would mount, such as an NFS export.
     Filesystem {
         /// What to mount.
         filesystem: Filesystem,
         /// Whether an empty file system is populated with the image's files at the target.
-        copy: bool,
+        copy_image_files: bool,
     },
 }
 
@@ -102,9 +102,12 @@ impl fmt::Debug for Filesystem {
 /// All mounts of a configuration in their order, each with the key that names it.
 pub fn read(config: &ConfigReader<'_>) -> Result<Vec<(&'static str, MountConfig)>, ConfigError> {
     let mut mounts = Vec::new();
-    let has_driver = !config.string("volume_driver").is_empty();
+    let has_volume_driver = !config.string("volume_driver").is_empty();
     for text in config.strings("volumes") {
-        mounts.push(("volumes", parse_volume(&text, has_driver).map_err(|reason| config.error("volumes", &reason))?));
+        mounts.push((
+            "volumes",
+            parse_volume(&text, has_volume_driver).map_err(|reason| config.error("volumes", &reason))?,
+        ));
     }
     for text in config.strings("tmpfs") {
         mounts.push(("tmpfs", parse_tmpfs(&text).map_err(|reason| config.error("tmpfs", &reason))?));
@@ -138,20 +141,20 @@ impl MountConfig {
 }
 
 /// Parses `HOST:CONTAINER[:OPTIONS]`. If the task sets a volume driver, a source without a slash is a volume name.
-fn parse_volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
+fn parse_volume(text: &str, has_volume_driver: bool) -> Result<MountConfig, String> {
     let mut parts = text.split(':');
     let (Some(source), Some(container_path), options) = (parts.next(), parts.next(), parts.next()) else {
         return Err(format!("contains {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
     };
     let mut path = HostPath { create: true, ..parse_host_path(source)? };
     let mut mount = MountConfig::new(MountSource::Path(path.clone()), container_path)?;
-    let mut copy = true;
+    let mut copy_image_files = true;
     for option in options.unwrap_or_default().split(',') {
         match option {
             flag if mount.set_flag(flag) => {}
             // These set SELinux labels, which these containers do not have, or request the default.
             "z" | "Z" | "rprivate" | "rbind" | "cached" | "delegated" | "consistent" => {}
-            "nocopy" | "copy" => copy = option == "copy",
+            "nocopy" | "copy" => copy_image_files = option == "copy",
             "private" | "bind" => path.recursive = false,
             "rslave" | "slave" => path.propagation = BindPropagation::Slave,
             "rshared" | "shared" => path.propagation = BindPropagation::Shared,
@@ -166,8 +169,8 @@ fn parse_volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
             }
         }
     }
-    mount.source = match has_driver && !source.contains('/') {
-        true => MountSource::Volume { name: Some(parse_volume_name(source)?), copy },
+    mount.source = match has_volume_driver && !source.contains('/') {
+        true => MountSource::Volume { name: Some(parse_volume_name(source)?), copy_image_files },
         false => MountSource::Path(path),
     };
     Ok(mount)
@@ -235,9 +238,9 @@ fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
         }
         "volume" | "" => {
             let name = (!source.is_empty()).then(|| parse_volume_name(&source)).transpose()?;
-            let (mut copy, mut driver_options) = (true, BTreeMap::new());
+            let (mut copy_image_files, mut driver_options) = (true, BTreeMap::new());
             for options in blocks("volume_options", &keys::VOLUME)? {
-                copy = !options.is_true("no_copy");
+                copy_image_files = !options.is_true("no_copy");
                 for driver in
                     options.blocks("driver_config", &keys::VOLUME_DRIVER).map_err(|error| error.to_string())?
                 {
@@ -253,8 +256,8 @@ fn parse_mount_block(mount: &ConfigReader<'_>) -> Result<MountConfig, String> {
                 }
             }
             match driver_options.is_empty() {
-                true => MountSource::Volume { name, copy },
-                false => MountSource::Filesystem { filesystem: parse_filesystem(driver_options)?, copy },
+                true => MountSource::Volume { name, copy_image_files },
+                false => MountSource::Filesystem { filesystem: parse_filesystem(driver_options)?, copy_image_files },
             }
         }
         other => return Err(format!("has the type {other:?}; use bind, tmpfs or volume")),

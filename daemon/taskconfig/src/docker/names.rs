@@ -39,7 +39,7 @@ impl NameResolution {
                     Err(_) => return reject("whose second part is not an IP address"),
                 },
             };
-            if !is_token(name) {
+            if !is_single_word(name) {
                 return reject("whose first part is not a hostname");
             }
             resolution.hosts.push((address, name.to_owned()));
@@ -49,7 +49,7 @@ impl NameResolution {
             ("dns_search_domains", &resolution.search_domains),
             ("dns_options", &resolution.options),
         ] {
-            if let Some(invalid) = values.iter().find(|value| !is_token(value)) {
+            if let Some(invalid) = values.iter().find(|value| !is_single_word(value)) {
                 return Err(config.error(
                     key,
                     &format!("contains {invalid:?}, which is empty or has whitespace or control characters"),
@@ -60,6 +60,6 @@ impl NameResolution {
     }
 }
 
-fn is_token(text: &str) -> bool {
+fn is_single_word(text: &str) -> bool {
     !text.is_empty() && !text.chars().any(|character| character.is_whitespace() || character.is_control())
 }

@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn node_dependent_and_unresolved_values_pass_registration() {
+    fn node_dependent_and_uninterpolated_values_pass_registration() {
         for config in [
             json!({"image": "${meta.image}", "network_mode": "${meta.network}", "ulimit": {"nofile": "${meta.files}"}}),
             json!({"volumes": ["${meta.disk}:/srv", "/no/such:/x"], "cap_add": ["${meta.cap}", "sys_admin"]}),

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use nomadd_model::{CatalogNode, CheckState, DataKey, ServiceInstance, SharedStr};
 
-use super::{cut, service_names, sorted_tags, tag_and_name};
+use super::{service_names, sorted_tags, split_at_first, tag_and_name};
 use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::{MapKind, Value};
@@ -17,7 +17,7 @@ const STATES: [&str; 5] = ["passing", "warning", "critical", "maintenance", "any
 
 /// `service "[tag.]name[?ns=x][@dc][~near][|states]" ["states"]`. There are no round-trip times, so `~near` keeps the order.
 pub(super) fn service(call: &Call<'_>) -> CallResult {
-    let (query, inline_states) = cut(call.str(0)?, '|');
+    let (query, inline_states) = split_at_first(call.str(0)?, '|');
     let requested_states = inline_states.split(',').chain(call.str_or(1, "")?.split(','));
     let mut states: BTreeSet<&str> = requested_states.map(str::trim).filter(|state| !state.is_empty()).collect();
     if let Some(unknown) = states.iter().find(|state| !STATES.contains(state)) {
@@ -26,14 +26,14 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
     if states.is_empty() {
         states.insert("passing");
     }
-    let (service, datacenter) = cut(cut(query, '~').0, '@');
-    let (service, parameters) = cut(service, '?');
+    let (service, datacenter) = split_at_first(split_at_first(query, '~').0, '@');
+    let (service, parameters) = split_at_first(service, '?');
     check_parameters(parameters)?;
     let (tag, name) = tag_and_name(service)?;
 
-    let label = format!("health.service({query}|{})", Vec::from_iter(states.iter().copied()).join(","));
+    let dependency_name = format!("health.service({query}|{})", Vec::from_iter(states.iter().copied()).join(","));
     let key = DataKey::ConsulService { name: subscription_name(call, &name.to_ascii_lowercase(), datacenter) };
-    let Some(value) = call.pass.read(key, &label) else { return Ok(Value::list::<Value>([])) };
+    let Some(value) = call.render_pass.read(key, &dependency_name) else { return Ok(Value::list::<Value>([])) };
     let nodes: HashMap<_, _> = value.nodes.iter().map(|node| (node.id, node)).collect();
     let mut found: Vec<_> = value
         .instances
@@ -50,30 +50,31 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
 }
 
 pub(super) fn services(call: &Call<'_>) -> CallResult {
-    let (query, datacenter) = cut(call.str_or(0, "")?, '@');
-    check_parameters(cut(query, '?').1)?;
+    let (query, datacenter) = split_at_first(call.str_or(0, "")?, '@');
+    check_parameters(split_at_first(query, '?').1)?;
     check_local_datacenter(call, datacenter)?;
-    Ok(service_names(call.pass.read(DataKey::ConsulServices, "catalog.services")))
+    Ok(service_names(call.render_pass.read(DataKey::ConsulServices, "catalog.services")))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> CallResult {
-    let datacenter = cut(cut(call.str_or(0, "")?, '~').0, '@').1;
+    let datacenter = split_at_first(split_at_first(call.str_or(0, "")?, '~').0, '@').1;
     check_local_datacenter(call, datacenter)?;
-    let all_nodes = call.pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
+    let all_nodes = call.render_pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
     let mut nodes: Vec<_> = all_nodes.filter(|node| matches_datacenter(call, datacenter, node)).collect();
     nodes.sort_by_key(|node| (&node.name, &node.address));
     Ok(Value::list(nodes.into_iter().map(node_record)))
 }
 
 pub(super) fn node(call: &Call<'_>) -> CallResult {
-    let (requested_name, datacenter) = cut(call.str_or(0, "")?, '@');
+    let (requested_name, datacenter) = split_at_first(call.str_or(0, "")?, '@');
     // A real Consul treats an empty name as the node of its own agent.
-    let has_consul = call.pass.request.has_consul;
-    let name = if requested_name.is_empty() && !has_consul { &call.pass.request.node } else { requested_name };
+    let has_consul = call.render_pass.request.has_consul;
+    let name =
+        if requested_name.is_empty() && !has_consul { &call.render_pass.request.node_id } else { requested_name };
     if name.is_empty() && !has_consul {
         fail!("there is no local node outside of a task: give the name of a node");
     }
-    let value = call.pass.read(
+    let value = call.render_pass.read(
         DataKey::Node { name: subscription_name(call, name, datacenter) },
         &format!("catalog.node({requested_name})"),
     );
@@ -96,13 +97,13 @@ pub(super) fn node(call: &Call<'_>) -> CallResult {
 }
 
 pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
-    let nodes = call.pass.read(DataKey::Nodes, "catalog.datacenters").into_iter().flat_map(|value| &value.nodes);
+    let nodes = call.render_pass.read(DataKey::Nodes, "catalog.datacenters").into_iter().flat_map(|value| &value.nodes);
     Ok(Value::list(nodes.map(|node| node.datacenter.as_str()).collect::<BTreeSet<_>>()))
 }
 
 /// The name to subscribe to: `NAME@DC` if the query goes to a real Consul and names a datacenter.
 pub(super) fn subscription_name(call: &Call<'_>, name: &str, datacenter: &str) -> SharedStr {
-    if call.pass.request.has_consul && !datacenter.is_empty() {
+    if call.render_pass.request.has_consul && !datacenter.is_empty() {
         format!("{name}@{datacenter}").into()
     } else {
         name.into()
@@ -110,7 +111,7 @@ pub(super) fn subscription_name(call: &Call<'_>, name: &str, datacenter: &str) -
 }
 
 fn check_local_datacenter(call: &Call<'_>, datacenter: &str) -> CallResult<()> {
-    if call.pass.request.has_consul && !datacenter.is_empty() {
+    if call.render_pass.request.has_consul && !datacenter.is_empty() {
         fail!("only the datacenter of the node's Consul agent can be listed: remove @{datacenter}");
     }
     Ok(())
@@ -126,7 +127,7 @@ pub(super) fn check_parameters(parameters: &str) -> CallResult<()> {
 }
 
 fn matches_datacenter(call: &Call<'_>, datacenter: &str, node: &CatalogNode) -> bool {
-    ["", node.datacenter.as_str(), &call.pass.request.region].contains(&datacenter)
+    ["", node.datacenter.as_str(), &call.render_pass.request.region].contains(&datacenter)
 }
 
 fn instance_status(instance: &ServiceInstance, node: &CatalogNode) -> &'static str {

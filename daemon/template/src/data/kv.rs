@@ -4,7 +4,7 @@
 use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, SharedStr};
 
 use super::consul::{check_parameters, subscription_name};
-use super::{WhenEmpty, cut};
+use super::{WhenEmpty, split_at_first};
 use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::Value;
@@ -18,8 +18,8 @@ pub(super) enum Depth {
 
 /// Parses `path[?ns=x][@dc]` into the path and the name under which the agent subscribes to its changes.
 fn parse_query<'a>(call: &Call<'a>) -> CallResult<(&'a str, SharedStr)> {
-    let (path, datacenter) = cut(call.str(0)?, '@');
-    let (path, parameters) = cut(path, '?');
+    let (path, datacenter) = split_at_first(call.str(0)?, '@');
+    let (path, parameters) = split_at_first(path, '?');
     check_parameters(parameters)?;
     let path = path.trim_start_matches('/');
     if path.len() > MAX_KV_KEY_BYTES || path.contains(char::is_control) {
@@ -28,13 +28,16 @@ fn parse_query<'a>(call: &Call<'a>) -> CallResult<(&'a str, SharedStr)> {
     Ok((path, subscription_name(call, path, datacenter)))
 }
 
-fn read_entry<'a>(call: &Call<'a>, kind: &str) -> CallResult<(Option<&'a KvEntry>, String)> {
+fn read_entry<'a>(call: &Call<'a>, dependency_kind: &str) -> CallResult<(Option<&'a KvEntry>, String)> {
     let (path, key) = parse_query(call)?;
     if path.is_empty() {
         fail!("the key is empty");
     }
-    let label = format!("kv.{kind}({key})");
-    Ok((call.pass.read(DataKey::Kv { key }, &label).and_then(|value| value.entries.first()), label))
+    let dependency_name = format!("kv.{dependency_kind}({key})");
+    Ok((
+        call.render_pass.read(DataKey::Kv { key }, &dependency_name).and_then(|value| value.entries.first()),
+        dependency_name,
+    ))
 }
 
 fn entry_value(entry: &KvEntry) -> Value {
@@ -42,9 +45,9 @@ fn entry_value(entry: &KvEntry) -> Value {
 }
 
 pub(super) fn key(call: &Call<'_>) -> CallResult {
-    let (entry, label) = read_entry(call, "block")?;
+    let (entry, dependency_name) = read_entry(call, "block")?;
     if entry.is_none() {
-        call.pass.mark_missing(&label);
+        call.render_pass.mark_missing(&dependency_name);
     }
     Ok(entry.map_or("".into(), entry_value))
 }
@@ -61,8 +64,12 @@ pub(super) fn key_or_default(call: &Call<'_>) -> CallResult {
 /// Lists the keys under a prefix. As in Consul, it is a string prefix, not a path prefix: `a` also matches `ab`.
 pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> CallResult {
     let (path, prefix) = parse_query(call)?;
-    let label = format!("kv.list({prefix})");
-    let entries = call.pass.read(DataKey::KvTree { prefix }, &label).into_iter().flat_map(|value| &value.entries);
+    let dependency_name = format!("kv.list({prefix})");
+    let entries = call
+        .render_pass
+        .read(DataKey::KvTree { prefix }, &dependency_name)
+        .into_iter()
+        .flat_map(|value| &value.entries);
     let pair = |entry: &KvEntry| {
         let key = entry.key.strip_prefix(path)?.trim_start_matches('/');
         let is_hidden = if depth == Depth::Children { key.contains('/') } else { key.ends_with('/') };
@@ -80,7 +87,7 @@ pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> Call
     };
     let pairs: Vec<Value> = entries.filter_map(pair).collect();
     if pairs.is_empty() && when_empty == WhenEmpty::Wait {
-        call.pass.mark_missing(&label);
+        call.render_pass.mark_missing(&dependency_name);
     }
     Ok(Value::list(pairs))
 }

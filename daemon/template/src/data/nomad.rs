@@ -4,7 +4,7 @@
 use nomadd_model::{DataKey, ServiceInstance, SharedStr};
 use sha2::{Digest as _, Sha256};
 
-use super::{check_region, cut, service_names, sorted_tags, tag_and_name};
+use super::{check_region, service_names, sorted_tags, split_at_first, tag_and_name};
 use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::Value;
@@ -14,14 +14,15 @@ use crate::value::Value;
 pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (selection, query) = match call.arguments.len() {
         1 => (None, call.str(0)?),
-        3 => (Some((call.count(0)?, call.str(1)?)), call.str(2)?),
+        3 => (Some((call.count_argument(0)?, call.str(1)?)), call.str(2)?),
         _ => fail!("want a service, or a count, a key and a service"),
     };
-    let (service, region) = cut(query, '@');
+    let (service, region) = split_at_first(query, '@');
     check_region(call, region)?;
     let (tag, name) = tag_and_name(service)?;
-    let key = DataKey::NomadService { namespace: call.pass.request.namespace.as_str().into(), name: name.into() };
-    let value = call.pass.read(key, &format!("nomad.service({query})"));
+    let key =
+        DataKey::NomadService { namespace: call.render_pass.request.namespace.as_str().into(), name: name.into() };
+    let value = call.render_pass.read(key, &format!("nomad.service({query})"));
     let mut instances: Vec<&ServiceInstance> = value.iter().flat_map(|value| &value.instances).map(|i| &**i).collect();
     instances.sort_by_key(|instance| &instance.id);
     if let Some((count, key)) = selection {
@@ -34,8 +35,8 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
 
 pub(super) fn services(call: &Call<'_>) -> CallResult {
     check_region(call, call.str_or(0, "")?.trim_start_matches('@'))?;
-    let key = DataKey::NomadServices { namespace: call.pass.request.namespace.as_str().into() };
-    Ok(service_names(call.pass.read(key, "nomad.services")))
+    let key = DataKey::NomadServices { namespace: call.render_pass.request.namespace.as_str().into() };
+    Ok(service_names(call.render_pass.read(key, "nomad.services")))
 }
 
 fn service_record(instance: &ServiceInstance) -> Value {

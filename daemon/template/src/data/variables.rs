@@ -3,7 +3,7 @@
 
 use nomadd_model::{DataKey, SharedStr, VariableMetadata};
 
-use super::{WhenEmpty, check_region, cut};
+use super::{WhenEmpty, check_region, split_at_first};
 use crate::error::{CallResult, fail};
 use crate::functions::{Call, time_record};
 use crate::value::{MapKind, Value};
@@ -13,57 +13,61 @@ struct Query {
     path: SharedStr,
     namespace: SharedStr,
     /// `path@namespace.region` with the defaults filled in, as Nomad shows it.
-    canonical: String,
+    qualified_path: String,
 }
 
 fn parse_query(call: &Call<'_>) -> CallResult<Query> {
-    let (path, scope) = cut(call.str_or(0, "")?.trim(), '@');
-    let (namespace, region) = cut(scope, '.');
+    let (path, namespace_and_region) = split_at_first(call.str_or(0, "")?.trim(), '@');
+    let (namespace, region) = split_at_first(namespace_and_region, '.');
     check_region(call, region)?;
     let path = path.trim_matches('/');
     if path.len() > 128 || !path.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '~' | '/')) {
         fail!("invalid path {path:?}: a path has at most 128 letters, digits and characters of -_~/");
     }
-    let namespace = if namespace.is_empty() { &call.pass.request.namespace } else { namespace };
-    let canonical = format!("{path}@{namespace}.{}", call.pass.request.region);
-    Ok(Query { path: path.into(), namespace: namespace.into(), canonical })
+    let namespace = if namespace.is_empty() { &call.render_pass.request.namespace } else { namespace };
+    let qualified_path = format!("{path}@{namespace}.{}", call.render_pass.request.region);
+    Ok(Query { path: path.into(), namespace: namespace.into(), qualified_path })
 }
 
 fn variable_key(call: &Call<'_>) -> CallResult<(DataKey, String)> {
-    let Query { path, namespace, canonical } = parse_query(call)?;
+    let Query { path, namespace, qualified_path } = parse_query(call)?;
     if path.is_empty() {
         fail!("the path of the variable is empty");
     }
-    Ok((DataKey::Variable { namespace, path }, canonical))
+    Ok((DataKey::Variable { namespace, path }, qualified_path))
 }
 
 pub(super) fn items(call: &Call<'_>) -> CallResult {
-    let (key, canonical) = variable_key(call)?;
-    let label = format!("nomad.var.block({canonical})");
-    let Some(variable) = call.pass.read(key, &label).and_then(|value| value.variable.as_ref()) else {
-        call.pass.mark_missing(&label);
-        return Ok(Value::empty_map(MapKind::Items(Value::Nil)));
+    let (key, qualified_path) = variable_key(call)?;
+    let dependency_name = format!("nomad.var.block({qualified_path})");
+    let Some(variable) = call.render_pass.read(key, &dependency_name).and_then(|value| value.variable.as_ref()) else {
+        call.render_pass.mark_missing(&dependency_name);
+        return Ok(Value::empty_map(MapKind::VariableItems(Value::Nil)));
     };
     let mut fields = metadata_fields(&variable.metadata());
     fields.push(("Metadata", metadata(&variable.metadata())));
     fields.push(("Items", Value::map(MapKind::Strings, variable.items.iter())));
     let parent = Value::record("NomadVariable", fields);
     let items = variable.items.iter().map(|(key, value)| (key, Value::variable_item(key, value, &parent)));
-    Ok(Value::map(MapKind::Items(parent.clone()), items))
+    Ok(Value::map(MapKind::VariableItems(parent.clone()), items))
 }
 
 pub(super) fn exists(call: &Call<'_>) -> CallResult {
-    let (key, canonical) = variable_key(call)?;
-    Ok(call.pass.read(key, &format!("nomad.var.get({canonical})")).is_some_and(|value| value.variable.is_some()).into())
+    let (key, qualified_path) = variable_key(call)?;
+    Ok(call
+        .render_pass
+        .read(key, &format!("nomad.var.get({qualified_path})"))
+        .is_some_and(|value| value.variable.is_some())
+        .into())
 }
 
 pub(super) fn list(call: &Call<'_>, when_empty: WhenEmpty) -> CallResult {
-    let Query { path, namespace, canonical } = parse_query(call)?;
-    let label = format!("nomad.var.list({canonical})");
-    let value = call.pass.read(DataKey::Variables { namespace, prefix: path }, &label);
+    let Query { path, namespace, qualified_path } = parse_query(call)?;
+    let dependency_name = format!("nomad.var.list({qualified_path})");
+    let value = call.render_pass.read(DataKey::Variables { namespace, prefix: path }, &dependency_name);
     let mut variables: Vec<_> = value.iter().flat_map(|value| &value.variables).collect();
     if variables.is_empty() && when_empty == WhenEmpty::Wait {
-        call.pass.mark_missing(&label);
+        call.render_pass.mark_missing(&dependency_name);
     }
     variables.sort_by_key(|variable| (&variable.namespace, &variable.path));
     Ok(Value::list(variables.into_iter().map(metadata)))

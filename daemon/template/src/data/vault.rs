@@ -75,7 +75,7 @@ pub(super) fn pki_cert(call: &Call<'_>) -> CallResult {
 
 /// The response, or null while it has not arrived.
 fn fetch(call: &Call<'_>, operation: SecretOperation) -> CallResult<Json> {
-    if !call.pass.request.has_vault {
+    if !call.render_pass.request.has_vault {
         fail!("the task has no Vault token: add a vault block to the task, its group or its job");
     }
     let path = call.str(0)?.trim().trim_matches('/');
@@ -83,7 +83,7 @@ fn fetch(call: &Call<'_>, operation: SecretOperation) -> CallResult<Json> {
         fail!("invalid path: it has 1 to {MAX_PATH_BYTES} bytes and no control characters");
     }
     let query = SecretQuery { operation, path: path.to_owned(), data: Redacted(parameters(call)?) };
-    Ok(call.pass.read_secret(query).and_then(|response| serde_json::from_str(response).ok()).unwrap_or_default())
+    Ok(call.render_pass.read_secret(query).and_then(|response| serde_json::from_str(response).ok()).unwrap_or_default())
 }
 
 /// The parameters of a write: `key=value` strings, or maps.

@@ -2,28 +2,28 @@
 
 use std::cmp::Ordering;
 
-use super::{Call, Function, between, exact, printf, variadic};
+use super::{Call, Function, arity_range, fixed_arity, printf, variadic};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::Value;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("not", 1, |c| Ok((!c.value(0).is_truthy()).into())),
-    exact("len", 1, |c| Ok(length(c.value(0))?.into())),
-    variadic("index", 1, |c| c.rest(1).iter().try_fold(c.value(0).clone(), |value, key| index(&value, key))),
-    between("slice", 1, 3, slice),
+    fixed_arity("not", 1, |c| Ok((!c.value(0).is_truthy()).into())),
+    fixed_arity("len", 1, |c| Ok(length(c.value(0))?.into())),
+    variadic("index", 1, |c| c.arguments_from(1).iter().try_fold(c.value(0).clone(), |value, key| index(&value, key))),
+    arity_range("slice", 1, 3, slice),
     variadic("eq", 2, |c| {
-        Ok(c.rest(1).iter().try_fold(false, |any, other| Ok(any || equal(c.value(0), other)?))?.into())
+        Ok(c.arguments_from(1).iter().try_fold(false, |any, other| Ok(any || equal(c.value(0), other)?))?.into())
     }),
-    exact("ne", 2, |c| Ok((!equal(c.value(0), c.value(1))?).into())),
-    exact("lt", 2, |c| compare(c, Ordering::is_lt)),
-    exact("le", 2, |c| compare(c, Ordering::is_le)),
-    exact("gt", 2, |c| compare(c, Ordering::is_gt)),
-    exact("ge", 2, |c| compare(c, Ordering::is_ge)),
+    fixed_arity("ne", 2, |c| Ok((!equal(c.value(0), c.value(1))?).into())),
+    fixed_arity("lt", 2, |c| compare(c, Ordering::is_lt)),
+    fixed_arity("le", 2, |c| compare(c, Ordering::is_le)),
+    fixed_arity("gt", 2, |c| compare(c, Ordering::is_gt)),
+    fixed_arity("ge", 2, |c| compare(c, Ordering::is_ge)),
     variadic("print", 0, |c| Ok(print(c.arguments).into())),
     variadic("println", 0, |c| {
         Ok((c.arguments.iter().map(Value::to_string).collect::<Vec<_>>().join(" ") + "\n").into())
     }),
-    variadic("printf", 1, |c| printf::format(c.str(0)?, c.rest(1))),
+    variadic("printf", 1, |c| printf::format(c.str(0)?, c.arguments_from(1))),
     variadic("html", 0, |c| Ok(gotmpl::html_escape(&print(c.arguments)).into())),
     variadic("js", 0, |c| Ok(gotmpl::js_escape(&print(c.arguments)).into())),
     variadic("urlquery", 0, |c| Ok(query_escape(&print(c.arguments)).into())),

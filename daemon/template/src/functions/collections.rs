@@ -3,56 +3,60 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::{Call, Function, exact, insert_checked};
+use super::{Call, Function, fixed_arity, insert_checked};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::{Map, MapKind, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("contains", 2, |c| Ok(contains(c.value(1), c.value(0)).into())),
-    exact("in", 2, |c| Ok(contains(c.value(0), c.value(1)).into())),
-    exact("containsAll", 2, |c| Ok((count_contained(c)? == c.list(0)?.len()).into())),
-    exact("containsNotAll", 2, |c| Ok((count_contained(c)? < c.list(0)?.len()).into())),
-    exact("containsAny", 2, |c| Ok((count_contained(c)? > 0).into())),
-    exact("containsNone", 2, |c| Ok((count_contained(c)? == 0).into())),
-    exact("byTag", 1, |c| {
+    fixed_arity("contains", 2, |c| Ok(contains(c.value(1), c.value(0)).into())),
+    fixed_arity("in", 2, |c| Ok(contains(c.value(0), c.value(1)).into())),
+    fixed_arity("containsAll", 2, |c| Ok((count_contained(c)? == c.list(0)?.len()).into())),
+    fixed_arity("containsNotAll", 2, |c| Ok((count_contained(c)? < c.list(0)?.len()).into())),
+    fixed_arity("containsAny", 2, |c| Ok((count_contained(c)? > 0).into())),
+    fixed_arity("containsNone", 2, |c| Ok((count_contained(c)? == 0).into())),
+    fixed_arity("byTag", 1, |c| {
         group_by(c.list(0)?, MapKind::Lists, |service| match field(service, "Tags")? {
             Value::List(tags) => Ok(tags.iter().map(Value::to_string).collect()),
             _ => Ok(Vec::new()),
         })
     }),
-    exact("byPort", 1, |c| group_by(c.list(0)?, MapKind::ListsByNumber, |s| Ok(vec![field(s, "Port")?.to_string()]))),
-    exact("byMeta", 2, |c| group_by(c.list(1)?, MapKind::Lists, |service| Ok(vec![meta_key(c.str(0)?, service)?]))),
-    exact("byKey", 1, by_key),
-    exact("explode", 1, |c| {
+    fixed_arity("byPort", 1, |c| {
+        group_by(c.list(0)?, MapKind::ListsByNumber, |s| Ok(vec![field(s, "Port")?.to_string()]))
+    }),
+    fixed_arity("byMeta", 2, |c| {
+        group_by(c.list(1)?, MapKind::Lists, |service| Ok(vec![meta_key(c.str(0)?, service)?]))
+    }),
+    fixed_arity("byKey", 1, by_key),
+    fixed_arity("explode", 1, |c| {
         let pairs = c.list(0)?.iter().map(|pair| Ok((field(pair, "Key")?, field(pair, "Value")?)));
         explode(pairs.collect::<CallResult<_>>()?)
     }),
-    exact("explodeMap", 1, |c| explode(c.map(0)?.pairs())),
-    exact("mergeMap", 2, |c| merge_all(c, Conflict::Keep)),
-    exact("mergeMapWithOverride", 2, |c| merge_all(c, Conflict::Overwrite)),
-    exact("scratch", 0, |_| Ok(Value::Scratch)),
+    fixed_arity("explodeMap", 1, |c| explode(c.map(0)?.pairs())),
+    fixed_arity("mergeMap", 2, |c| merge_all(c, MergeConflict::Keep)),
+    fixed_arity("mergeMapWithOverride", 2, |c| merge_all(c, MergeConflict::Overwrite)),
+    fixed_arity("scratch", 0, |_| Ok(Value::Scratch)),
 ];
 
 /// How a merge resolves a key that is in both maps.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Conflict {
+pub(super) enum MergeConflict {
     Keep,
     Overwrite,
 }
 
 /// Merges all other arguments into the first, and returns that.
-pub(super) fn merge_all(call: &Call<'_>, conflict: Conflict) -> CallResult {
+pub(super) fn merge_all(call: &Call<'_>, conflict: MergeConflict) -> CallResult {
     for index in 1..call.arguments.len() {
         merge(call.map(0)?, call.map(index)?, conflict)?;
     }
     Ok(call.value(0).clone())
 }
 
-fn merge(target: &Rc<Map>, source: &Map, conflict: Conflict) -> CallResult<()> {
+fn merge(target: &Rc<Map>, source: &Map, conflict: MergeConflict) -> CallResult<()> {
     let entries = source.entries().clone();
     entries.into_iter().try_for_each(|(key, value)| match (target.get(&key), &value) {
         (Some(Value::Map(inner)), Value::Map(source)) => merge(&inner, source, conflict),
-        (Some(existing), _) if existing.is_truthy() && conflict == Conflict::Keep => Ok(()),
+        (Some(existing), _) if existing.is_truthy() && conflict == MergeConflict::Keep => Ok(()),
         _ => insert_checked(target, &key, &value),
     })
 }

@@ -5,30 +5,35 @@ use base64::engine::GeneralPurpose;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use sha2::Digest;
 
-use super::{Call, Function, exact, toml};
+use super::{Call, Function, fixed_arity, toml};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::{MapKind, Value};
 
-pub(super) static FUNCTIONS: &[Function] = &[
-    exact("toJSON", 1, |c| Ok(escape_html(&json(c)?))),
-    exact("toJSONPretty", 1, |c| Ok(escape_html(&pretty_json(c)?))),
-    exact("toUnescapedJSON", 1, |c| Ok(json(c)?.into())),
-    exact("toUnescapedJSONPretty", 1, |c| Ok(pretty_json(c)?.into())),
-    exact("toYAML", 1, |c| Ok(serde_norway::to_string(c.value(0)).map_err(CallError::new)?.trim().into())),
-    exact("toTOML", 1, |c| Ok(toml::encode_document(c.map(0)?)?.trim().into())),
-    exact("parseJSON", 1, |c| if c.str(0)?.is_empty() { Ok(Value::empty_map(MapKind::Any)) } else { parse_json(c) }),
-    exact("parseYAML", 1, |c| if c.str(0)?.is_empty() { Ok(Value::empty_map(MapKind::Any)) } else { parse_yaml(c) }),
-    exact("base64Encode", 1, |c| Ok(STANDARD.encode(c.bytes(0)?).into())),
-    exact("base64URLEncode", 1, |c| Ok(URL_SAFE.encode(c.bytes(0)?).into())),
-    exact("base64Decode", 1, |c| decode_base64(&STANDARD, c.str(0)?).map(Value::from_bytes)),
-    exact("base64URLDecode", 1, |c| decode_base64(&URL_SAFE, c.str(0)?).map(Value::from_bytes)),
-    exact("md5sum", 1, digest::<md5::Md5>),
-    exact("sha256Hex", 1, digest::<sha2::Sha256>),
-    exact("hmacSHA256Hex", 2, |c| {
-        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, c.bytes(1)?);
-        Ok(hex(ring::hmac::sign(&key, c.bytes(0)?).as_ref()))
-    }),
-];
+pub(super) static FUNCTIONS: &[Function] =
+    &[
+        fixed_arity("toJSON", 1, |c| Ok(escape_html(&json(c)?))),
+        fixed_arity("toJSONPretty", 1, |c| Ok(escape_html(&pretty_json(c)?))),
+        fixed_arity("toUnescapedJSON", 1, |c| Ok(json(c)?.into())),
+        fixed_arity("toUnescapedJSONPretty", 1, |c| Ok(pretty_json(c)?.into())),
+        fixed_arity("toYAML", 1, |c| Ok(serde_norway::to_string(c.value(0)).map_err(CallError::new)?.trim().into())),
+        fixed_arity("toTOML", 1, |c| Ok(toml::encode_document(c.map(0)?)?.trim().into())),
+        fixed_arity("parseJSON", 1, |c| {
+            if c.str(0)?.is_empty() { Ok(Value::empty_map(MapKind::Any)) } else { parse_json(c) }
+        }),
+        fixed_arity("parseYAML", 1, |c| {
+            if c.str(0)?.is_empty() { Ok(Value::empty_map(MapKind::Any)) } else { parse_yaml(c) }
+        }),
+        fixed_arity("base64Encode", 1, |c| Ok(STANDARD.encode(c.bytes(0)?).into())),
+        fixed_arity("base64URLEncode", 1, |c| Ok(URL_SAFE.encode(c.bytes(0)?).into())),
+        fixed_arity("base64Decode", 1, |c| decode_base64(&STANDARD, c.str(0)?).map(Value::from_bytes)),
+        fixed_arity("base64URLDecode", 1, |c| decode_base64(&URL_SAFE, c.str(0)?).map(Value::from_bytes)),
+        fixed_arity("md5sum", 1, digest::<md5::Md5>),
+        fixed_arity("sha256Hex", 1, digest::<sha2::Sha256>),
+        fixed_arity("hmacSHA256Hex", 2, |c| {
+            let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, c.bytes(1)?);
+            Ok(hex(ring::hmac::sign(&key, c.bytes(0)?).as_ref()))
+        }),
+    ];
 
 pub(super) fn json(call: &Call<'_>) -> CallResult<String> {
     serde_json::to_string(call.value(0)).map_err(CallError::new)

@@ -1,27 +1,27 @@
 //! consul-template's arithmetic, parsers of scalars, and `loop`.
 
-use super::{Call, Function, between, exact};
+use super::{Call, Function, arity_range, fixed_arity};
 use crate::error::{CallError, CallResult, fail};
 use crate::limits::MAX_GENERATED_ITEMS;
 use crate::value::Value;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("add", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_add(b)), |a, b| a + b)),
-    exact("subtract", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_sub(b)), |a, b| a - b)),
-    exact("multiply", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_mul(b)), |a, b| a * b)),
-    exact("divide", 2, |c| arithmetic(c, i64::checked_div, |a, b| a / b)),
-    exact("modulo", 2, |c| int_or_division_error(c.int(1)?.checked_rem(c.int(0)?))),
-    exact("minimum", 2, |c| arithmetic(c, |a, b| Some(a.min(b)), f64::min)),
-    exact("maximum", 2, |c| arithmetic(c, |a, b| Some(a.max(b)), f64::max)),
-    exact("parseBool", 1, |c| match c.str(0)? {
+    fixed_arity("add", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_add(b)), |a, b| a + b)),
+    fixed_arity("subtract", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_sub(b)), |a, b| a - b)),
+    fixed_arity("multiply", 2, |c| arithmetic(c, |a, b| Some(a.wrapping_mul(b)), |a, b| a * b)),
+    fixed_arity("divide", 2, |c| arithmetic(c, i64::checked_div, |a, b| a / b)),
+    fixed_arity("modulo", 2, |c| int_or_division_error(c.int(1)?.checked_rem(c.int(0)?))),
+    fixed_arity("minimum", 2, |c| arithmetic(c, |a, b| Some(a.min(b)), f64::min)),
+    fixed_arity("maximum", 2, |c| arithmetic(c, |a, b| Some(a.max(b)), f64::max)),
+    fixed_arity("parseBool", 1, |c| match c.str(0)? {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true.into()),
         "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false.into()),
         other => fail!("parsing {other:?}: not a boolean"),
     }),
-    exact("parseInt", 1, |c| Ok(parse::<i64>(c.str(0)?)?.into())),
-    exact("parseUint", 1, |c| Ok(i64::try_from(parse::<u64>(c.str(0)?)?).map_err(CallError::new)?.into())),
-    exact("parseFloat", 1, |c| Ok(parse::<f64>(c.str(0)?)?.into())),
-    between("loop", 1, 2, |c| {
+    fixed_arity("parseInt", 1, |c| Ok(parse::<i64>(c.str(0)?)?.into())),
+    fixed_arity("parseUint", 1, |c| Ok(i64::try_from(parse::<u64>(c.str(0)?)?).map_err(CallError::new)?.into())),
+    fixed_arity("parseFloat", 1, |c| Ok(parse::<f64>(c.str(0)?)?.into())),
+    arity_range("loop", 1, 2, |c| {
         let bound = |index| c.value(index).as_str().map_or_else(|| c.int(index), parse);
         let (start, end) = if c.arguments.len() == 1 { (0, bound(0)?) } else { (bound(0)?, bound(1)?) };
         Ok(Value::list(sequence(start, end, 1)?))

@@ -15,7 +15,7 @@ pub(super) use versions::call_method;
 use super::Function;
 use crate::error::{CallError, CallResult};
 
-pub(super) const TABLES: [&[Function]; 8] = [
+pub(super) const FUNCTION_TABLES: [&[Function]; 8] = [
     certificates::FUNCTIONS,
     collections::FUNCTIONS,
     encoding::FUNCTIONS,

@@ -4,36 +4,38 @@ use std::cell::RefCell;
 
 use regex::{Regex, RegexBuilder};
 
-use super::{Call, Function, exact, printf, variadic};
+use super::{Call, Function, fixed_arity, printf, variadic};
 use crate::error::{CallError, CallResult};
 use crate::value::{MapKind, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("split", 2, |c| Ok(Value::list(split(c.str(1)?.trim(), c.str(0)?).into_iter().filter(|_| !is_blank(c, 1))))),
-    exact("splitToMap", 3, |c| {
+    fixed_arity("split", 2, |c| {
+        Ok(Value::list(split(c.str(1)?.trim(), c.str(0)?).into_iter().filter(|_| !is_blank(c, 1))))
+    }),
+    fixed_arity("splitToMap", 3, |c| {
         let (pairs, separator) = (split(c.str(2)?.trim(), c.str(0)?), c.str(1)?);
         Ok(Value::map(MapKind::Strings, pairs.into_iter().filter_map(|pair| pair.split_once(separator))))
     }),
-    exact("join", 2, |c| Ok(c.list(1)?.iter().map(Value::to_string).collect::<Vec<_>>().join(c.str(0)?).into())),
-    exact("trim", 2, trim),
-    exact("trimPrefix", 2, trim_prefix),
-    exact("trimSuffix", 2, trim_suffix),
-    exact("trimSpace", 1, |c| Ok(c.str(0)?.trim().into())),
-    exact("toLower", 1, |c| Ok(c.str(0)?.to_lowercase().into())),
-    exact("toUpper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
-    exact("toTitle", 1, title),
-    exact("indent", 2, |c| {
-        let padding = " ".repeat(c.count(0)?);
+    fixed_arity("join", 2, |c| Ok(c.list(1)?.iter().map(Value::to_string).collect::<Vec<_>>().join(c.str(0)?).into())),
+    fixed_arity("trim", 2, trim),
+    fixed_arity("trimPrefix", 2, trim_prefix),
+    fixed_arity("trimSuffix", 2, trim_suffix),
+    fixed_arity("trimSpace", 1, |c| Ok(c.str(0)?.trim().into())),
+    fixed_arity("toLower", 1, |c| Ok(c.str(0)?.to_lowercase().into())),
+    fixed_arity("toUpper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
+    fixed_arity("toTitle", 1, title),
+    fixed_arity("indent", 2, |c| {
+        let padding = " ".repeat(c.count_argument(0)?);
         let lines = c.str(1)?.split_inclusive('\n');
         Ok(lines.flat_map(|line| [if line == "\n" { "" } else { &padding }, line]).collect::<String>().into())
     }),
-    exact("replaceAll", 3, replace),
-    exact("regexReplaceAll", 3, |c| Ok((*compile_regex(c.str(0)?)?.replace_all(c.str(2)?, c.str(1)?)).into())),
-    exact("regexMatch", 2, regex_match),
+    fixed_arity("replaceAll", 3, replace),
+    fixed_arity("regexReplaceAll", 3, |c| Ok((*compile_regex(c.str(0)?)?.replace_all(c.str(2)?, c.str(1)?)).into())),
+    fixed_arity("regexMatch", 2, regex_match),
     variadic("spew_sdump", 0, |c| {
         Ok(c.arguments.iter().map(|v| format!("({}) {v}\n", v.type_name())).collect::<String>().into())
     }),
-    variadic("spew_sprintf", 1, |c| printf::format(c.str(0)?, c.rest(1))),
+    variadic("spew_sprintf", 1, |c| printf::format(c.str(0)?, c.arguments_from(1))),
 ];
 
 fn is_blank(call: &Call<'_>, index: usize) -> bool {
@@ -65,11 +67,11 @@ pub(super) fn replace(call: &Call<'_>) -> CallResult {
 pub(super) fn title(call: &Call<'_>) -> CallResult {
     let is_separator = |c: char| if c.is_ascii() { !c.is_ascii_alphanumeric() && c != '_' } else { c.is_whitespace() };
     let words = call.str(0)?.split_inclusive(is_separator);
-    Ok(words.map(|word| map_first(word, str::to_uppercase)).collect::<String>().into())
+    Ok(words.map(|word| map_first_char(word, str::to_uppercase)).collect::<String>().into())
 }
 
 /// Converts the first character of a word.
-pub(super) fn map_first(word: &str, convert: fn(&str) -> String) -> String {
+pub(super) fn map_first_char(word: &str, convert: fn(&str) -> String) -> String {
     let (first, rest) = word.split_at(word.chars().next().map_or(0, char::len_utf8));
     convert(first) + rest
 }

@@ -5,7 +5,7 @@ use jiff::fmt::strtime;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Call, Function, between, exact};
+use super::{Call, Function, arity_range, fixed_arity};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::Value;
 
@@ -52,21 +52,23 @@ const LAYOUT_ELEMENTS: &[(&str, &str)] = &[
 ];
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    between("timestamp", 0, 1, |c| match c.str_or(0, RFC3339)? {
+    arity_range("timestamp", 0, 1, |c| match c.str_or(0, RFC3339)? {
         "unix" => Ok(Timestamp::now().as_second().to_string().into()),
         layout => Ok(format(Timestamp::now(), layout)?.into()),
     }),
-    exact("sprig_toDate", 2, |c| {
+    fixed_arity("sprig_toDate", 2, |c| {
         let zero = || Timestamp::from_second(-62_135_596_800).unwrap_or_default();
         Ok(time_record(parse(c.str(0)?, c.str(1)?).unwrap_or_else(|_| zero())))
     }),
-    exact("sprig_mustToDate", 2, |c| Ok(time_record(parse(c.str(0)?, c.str(1)?)?))),
-    exact("sprig_unixEpoch", 1, |c| Ok(to_timestamp(c.value(0))?.as_second().to_string().into())),
-    exact("sprig_mustDateModify", 2, date_modify),
-    exact("sprig_must_date_modify", 2, date_modify),
-    exact("sprig_ago", 1, |c| Ok(format_seconds(Timestamp::now().as_second() - to_timestamp(c.value(0))?.as_second()))),
-    exact("sprig_duration", 1, |c| Ok(format_seconds(c.value(0).to_string().parse().unwrap_or(0)))),
-    exact("sprig_durationRound", 1, round_duration),
+    fixed_arity("sprig_mustToDate", 2, |c| Ok(time_record(parse(c.str(0)?, c.str(1)?)?))),
+    fixed_arity("sprig_unixEpoch", 1, |c| Ok(to_timestamp(c.value(0))?.as_second().to_string().into())),
+    fixed_arity("sprig_mustDateModify", 2, date_modify),
+    fixed_arity("sprig_must_date_modify", 2, date_modify),
+    fixed_arity("sprig_ago", 1, |c| {
+        Ok(format_seconds(Timestamp::now().as_second() - to_timestamp(c.value(0))?.as_second()))
+    }),
+    fixed_arity("sprig_duration", 1, |c| Ok(format_seconds(c.value(0).to_string().parse().unwrap_or(0)))),
+    fixed_arity("sprig_durationRound", 1, round_duration),
 ];
 
 pub(crate) fn time_record(time: Timestamp) -> Value {

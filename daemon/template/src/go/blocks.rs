@@ -18,18 +18,21 @@ struct OpenBlock<'a> {
     has_else: bool,
 }
 
-pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
+pub(super) fn check(text: &str, left_delim: &str, right_delim: &str) -> Result<(), TemplateError> {
     let error = |offset, message: String| Err(TemplateError::at_offset(ErrorKind::Syntax, text, offset, message));
     let mut open_blocks: Vec<OpenBlock<'_>> = Vec::new();
     let mut branches = 0;
     let mut search_start = 0;
     let mut action_bytes = 0;
-    while let Some(found) = text[search_start..].find(left) {
+    while let Some(found) = text[search_start..].find(left_delim) {
         let offset = search_start + found;
-        let inside = &text[offset + left.len()..];
+        let inside = &text[offset + left_delim.len()..];
         let action = inside.strip_prefix('-').unwrap_or(inside).trim_start();
-        let Some(length) = action_length(action, right) else {
-            return error(offset, format!("unclosed action: {right} or the end of a string or comment is missing"));
+        let Some(length) = action_length(action, right_delim) else {
+            return error(
+                offset,
+                format!("unclosed action: {right_delim} or the end of a string or comment is missing"),
+            );
         };
         search_start = text.len() - action.len() + length;
         action_bytes += length;
@@ -61,11 +64,11 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
                         block.has_else = true;
                     }
                 }
-                _ => return error(offset, format!("unexpected {left}else{right}")),
+                _ => return error(offset, format!("unexpected {left_delim}else{right_delim}")),
             },
             "end" => match open_blocks.pop() {
                 Some(block) => branches -= block.branches,
-                None => return error(offset, format!("unexpected {left}end{right}")),
+                None => return error(offset, format!("unexpected {left_delim}end{right_delim}")),
             },
             _ => {}
         }
@@ -74,7 +77,9 @@ pub(super) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateE
         }
     }
     match open_blocks.last() {
-        Some(block) => error(block.offset, format!("{} is never closed: {left}end{right} is missing", block.keyword)),
+        Some(block) => {
+            error(block.offset, format!("{} is never closed: {left_delim}end{right_delim} is missing", block.keyword))
+        }
         None => Ok(()),
     }
 }
@@ -84,16 +89,16 @@ fn first_word(action: &str) -> &str {
 }
 
 /// The length of an action up to and including its right delimiter.
-fn action_length(action: &str, right: &str) -> Option<usize> {
+fn action_length(action: &str, right_delim: &str) -> Option<usize> {
     if let Some(comment) = action.strip_prefix("/*") {
         let end = comment.find("*/")? + 4;
-        return Some(end + action[end..].find(right)? + right.len());
+        return Some(end + action[end..].find(right_delim)? + right_delim.len());
     }
     let mut quote = None;
     let mut characters = action.char_indices();
     while let Some((index, character)) = characters.next() {
         match quote {
-            None if action[index..].starts_with(right) => return Some(index + right.len()),
+            None if action[index..].starts_with(right_delim) => return Some(index + right_delim.len()),
             None if matches!(character, '"' | '`' | '\'') => quote = Some(character),
             Some('"' | '\'') if character == '\\' => _ = characters.next(),
             Some(closing) if closing == character => quote = None,

@@ -9,19 +9,19 @@ use gotmpl::parse::{BranchNode, Expr, ListNode, Node, Number, PipeNode, Pos, Smo
 use super::{ParsedTemplate, fields};
 use crate::error::{CallError, ErrorKind, TemplateError};
 use crate::functions;
-use crate::limits::{MAX_CALL_DEPTH, MAX_OUTPUT_BYTES, MAX_STEPS, output_too_large};
+use crate::limits::{MAX_CALL_DEPTH, MAX_EVALUATION_STEPS, MAX_OUTPUT_BYTES, output_too_large};
 use crate::pass::RenderPass;
 use crate::value::Value;
 
 /// Functions that need the evaluator: the first two do not evaluate all of their arguments.
-pub(super) const SPECIAL_FORMS: [&str; 3] = ["and", "or", "executeTemplate"];
+pub(super) const EVALUATOR_BUILTINS: [&str; 3] = ["and", "or", "executeTemplate"];
 
 type EvalResult<T = Value> = Result<T, TemplateError>;
 
-pub(crate) fn render(parsed: &ParsedTemplate<'_>, pass: &RenderPass) -> EvalResult<Vec<u8>> {
+pub(crate) fn render(parsed: &ParsedTemplate<'_>, render_pass: &RenderPass) -> EvalResult<Vec<u8>> {
     let mut evaluator = Evaluator {
         parsed,
-        pass,
+        render_pass,
         output: Vec::new(),
         variables: Vec::new(),
         scratch: BTreeMap::new(),
@@ -41,7 +41,7 @@ enum Flow {
 
 struct Evaluator<'a> {
     parsed: &'a ParsedTemplate<'a>,
-    pass: &'a RenderPass,
+    render_pass: &'a RenderPass,
     output: Vec<u8>,
     variables: Vec<(&'a str, Value)>,
     scratch: BTreeMap<String, Value>,
@@ -66,15 +66,20 @@ impl<'a> Evaluator<'a> {
     }
 
     fn eval_named_template(&mut self, pos: Pos, name: &str, dot: Value) -> EvalResult<()> {
-        let body =
-            self.parsed.defines.get(name).ok_or_else(|| self.error(pos, format!("template {name:?} not defined")))?;
+        let body = self
+            .parsed
+            .named_templates
+            .get(name)
+            .ok_or_else(|| self.error(pos, format!("template {name:?} not defined")))?;
         self.eval_template(body, dot)
     }
 
     fn eval_list(&mut self, list: &'a ListNode, dot: &Value) -> EvalResult<Flow> {
         self.steps += 1 + list.nodes.len() as u64;
-        if self.steps > MAX_STEPS {
-            return Err(self.limit_error(list.pos, format!("the template takes more than {MAX_STEPS} steps")));
+        if self.steps > MAX_EVALUATION_STEPS {
+            return Err(
+                self.limit_error(list.pos, format!("the template takes more than {MAX_EVALUATION_STEPS} steps"))
+            );
         }
         if self.depth >= MAX_CALL_DEPTH {
             return Err(
@@ -220,8 +225,8 @@ impl<'a> Evaluator<'a> {
         path.iter().enumerate().try_fold(base, |receiver, (index, name)| {
             let arguments = if index + 1 == path.len() { arguments.as_slice() } else { &[] };
             let result = match receiver {
-                Value::Scratch => fields::scratch_method(&mut self.scratch, name, self.pass, arguments),
-                _ => fields::select(&receiver, name, self.pass, arguments),
+                Value::Scratch => fields::scratch_method(&mut self.scratch, name, self.render_pass, arguments),
+                _ => fields::select(&receiver, name, self.render_pass, arguments),
             };
             result.map_err(|CallError(message)| self.error(expr.pos(), message))
         })
@@ -248,9 +253,9 @@ impl<'a> Evaluator<'a> {
             return piped.or(last).ok_or_else(|| call_error(self, CallError::new("want at least 1 argument, got 0")));
         }
         let arguments = self.eval_arguments(arguments, piped, dot)?;
-        self.pass.check_enabled(name).map_err(|error| call_error(self, error))?;
+        self.render_pass.check_enabled(name).map_err(|error| call_error(self, error))?;
         let Some(function) = functions::find(name) else { return self.execute_template(pos, &arguments) };
-        let value = function.call(self.pass, &arguments).map_err(|error| call_error(self, error))?;
+        let value = function.call(self.render_pass, &arguments).map_err(|error| call_error(self, error))?;
         // The output limit is not enough: a string in a variable can keep doubling without ever being written.
         if value.as_bytes().is_some_and(|bytes| bytes.len() > MAX_OUTPUT_BYTES) {
             return Err(

@@ -7,14 +7,14 @@ use crate::functions::{self, Call};
 use crate::pass::RenderPass;
 use crate::value::{Map, MapKind, Value};
 
-pub(super) fn select(receiver: &Value, name: &str, pass: &RenderPass, arguments: &[Value]) -> CallResult {
-    if let Some(result) = functions::call_method(receiver, name, &Call { pass, arguments }) {
+pub(super) fn select(receiver: &Value, name: &str, render_pass: &RenderPass, arguments: &[Value]) -> CallResult {
+    if let Some(result) = functions::call_method(receiver, name, &Call { render_pass, arguments }) {
         return result;
     }
     if !arguments.is_empty() {
         fail!("{name} is not a method but has arguments");
     }
-    let strict = pass.request.error_on_missing_key;
+    let error_on_missing_key = render_pass.request.error_on_missing_key;
     match receiver {
         Value::Record(record) => match (record.get(name), &record.text) {
             (Some(value), _) => Ok(value.clone()),
@@ -26,10 +26,10 @@ pub(super) fn select(receiver: &Value, name: &str, pass: &RenderPass, arguments:
         },
         Value::Map(map) => match items_method(map, name).or_else(|| map.get(name)) {
             Some(value) => Ok(value),
-            None if strict => fail!("map has no entry for key {name:?}"),
+            None if error_on_missing_key => fail!("map has no entry for key {name:?}"),
             None => Ok(map.zero_value()),
         },
-        Value::Nil if strict => fail!("nil data; no entry for key {name:?}"),
+        Value::Nil if error_on_missing_key => fail!("nil data; no entry for key {name:?}"),
         Value::Nil => Ok(Value::Nil),
         other => fail!("can't evaluate field {name} in type {}", other.type_name()),
     }
@@ -37,7 +37,7 @@ pub(super) fn select(receiver: &Value, name: &str, pass: &RenderPass, arguments:
 
 /// The methods of a Nomad variable's items, which shadow items of the same name.
 fn items_method(map: &Map, name: &str) -> Option<Value> {
-    let MapKind::Items(parent) = &map.kind else { return None };
+    let MapKind::VariableItems(parent) = &map.kind else { return None };
     let items = map.entries();
     let tuple = |(key, item): (&String, &Value)| {
         Value::record("NomadVarTuple", vec![("K", key.into()), ("V", item.to_string().into())])
@@ -57,7 +57,7 @@ fn items_method(map: &Map, name: &str) -> Option<Value> {
 pub(super) fn scratch_method(
     store: &mut BTreeMap<String, Value>,
     name: &str,
-    pass: &RenderPass,
+    render_pass: &RenderPass,
     arguments: &[Value],
 ) -> CallResult {
     let arity = match name {
@@ -69,7 +69,7 @@ pub(super) fn scratch_method(
     if arguments.len() != arity {
         fail!("scratch.{name} takes {arity} arguments, got {}", arguments.len());
     }
-    let call = Call { pass, arguments };
+    let call = Call { render_pass, arguments };
     let key = call.str(0)?;
     match name {
         "Key" => return Ok(store.contains_key(key).into()),

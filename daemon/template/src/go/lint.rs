@@ -12,18 +12,18 @@ use crate::functions;
 type LintResult = Result<(), TemplateError>;
 
 pub(super) fn check(parsed: &ParsedTemplate<'_>) -> LintResult {
-    let mut bodies: Vec<&ListNode> = parsed.defines.values().chain([&parsed.root]).collect();
+    let mut bodies: Vec<&ListNode> = parsed.named_templates.values().chain([&parsed.root]).collect();
     bodies.sort_by_key(|body| body.pos.offset);
     bodies.into_iter().try_for_each(|body| {
-        Linter { parsed, declared: Vec::new(), counts: HashMap::new(), loop_depth: 0 }.check_list(body)
+        Linter { parsed, declared: Vec::new(), declaration_counts: HashMap::new(), loop_depth: 0 }.check_list(body)
     })
 }
 
 struct Linter<'a> {
     parsed: &'a ParsedTemplate<'a>,
-    /// The variables in scope, in declaration order. `counts` has the number of declarations of each name.
+    /// The variables in scope, in declaration order. `declaration_counts` has the number of declarations of each name.
     declared: Vec<&'a str>,
-    counts: HashMap<&'a str, usize>,
+    declaration_counts: HashMap<&'a str, usize>,
     loop_depth: usize,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Linter<'a> {
             Node::Action(action) => self.check_pipe(&action.pipe),
             Node::If(branch) | Node::With(branch) => self.check_branch(branch, 0),
             Node::Range(branch) => self.check_branch(branch, 1),
-            Node::Template(call) if !self.parsed.defines.contains_key(call.name.as_str()) => {
+            Node::Template(call) if !self.parsed.named_templates.contains_key(call.name.as_str()) => {
                 self.error(call.pos, format!("template {:?} not defined", call.name))
             }
             Node::Template(call) => call.pipe.iter().try_for_each(|pipe| self.check_pipe(pipe)),
@@ -49,15 +49,15 @@ impl<'a> Linter<'a> {
         })
     }
 
-    fn check_branch(&mut self, branch: &'a BranchNode, added_depth: usize) -> LintResult {
+    fn check_branch(&mut self, branch: &'a BranchNode, added_loop_depth: usize) -> LintResult {
         let scope_start = self.declared.len();
         self.check_pipe(&branch.pipe)?;
-        self.loop_depth += added_depth;
+        self.loop_depth += added_loop_depth;
         self.check_list(&branch.body)?;
-        self.loop_depth -= added_depth;
+        self.loop_depth -= added_loop_depth;
         branch.else_body.iter().try_for_each(|body| self.check_list(body))?;
         for name in self.declared.drain(scope_start..) {
-            self.counts.entry(name).and_modify(|count| *count -= 1);
+            self.declaration_counts.entry(name).and_modify(|count| *count -= 1);
         }
         Ok(())
     }
@@ -69,14 +69,14 @@ impl<'a> Linter<'a> {
                 self.check_variable(pipe.pos, name)?;
             } else {
                 self.declared.push(name);
-                *self.counts.entry(name).or_default() += 1;
+                *self.declaration_counts.entry(name).or_default() += 1;
             }
         }
         Ok(())
     }
 
     fn check_variable(&self, pos: Pos, name: &str) -> LintResult {
-        if name == "$" || self.counts.get(name).is_some_and(|count| *count > 0) {
+        if name == "$" || self.declaration_counts.get(name).is_some_and(|count| *count > 0) {
             return Ok(());
         }
         self.error(pos, format!("undefined variable {name:?}"))
@@ -93,7 +93,7 @@ impl<'a> Linter<'a> {
     }
 
     fn check_function(&self, pos: Pos, name: &str) -> LintResult {
-        if functions::find(name).is_some() || super::eval::SPECIAL_FORMS.contains(&name) {
+        if functions::find(name).is_some() || super::eval::EVALUATOR_BUILTINS.contains(&name) {
             return Ok(());
         }
         if let Some(reason) = functions::unavailable_reason(name) {

@@ -59,22 +59,29 @@ pub(super) fn function_names() -> String {
     FUNCTIONS.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn register(tera: &mut Tera, pass: &Arc<RenderPass>) {
+pub(super) fn register(tera: &mut Tera, render_pass: &Arc<RenderPass>) {
     for binding in FUNCTIONS {
         for name in [binding.0, binding.1] {
-            let pass = Arc::clone(pass);
-            tera.register_function(name, move |kwargs: Kwargs, _: &State<'_>| call(&pass, binding, None, &kwargs));
+            let render_pass = Arc::clone(render_pass);
+            tera.register_function(name, move |kwargs: Kwargs, _: &State<'_>| {
+                call(&render_pass, binding, None, &kwargs)
+            });
         }
     }
     for binding in FILTERS {
-        let pass = Arc::clone(pass);
+        let render_pass = Arc::clone(render_pass);
         let filter =
-            move |value: tera::Value, kwargs: Kwargs, _: &State<'_>| call(&pass, binding, Some(&value), &kwargs);
+            move |value: tera::Value, kwargs: Kwargs, _: &State<'_>| call(&render_pass, binding, Some(&value), &kwargs);
         tera.register_filter(binding.0, filter);
     }
 }
 
-fn call(pass: &RenderPass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kwargs) -> TeraResult<tera::Value> {
+fn call(
+    render_pass: &RenderPass,
+    binding: &Binding,
+    piped: Option<&tera::Value>,
+    kwargs: &Kwargs,
+) -> TeraResult<tera::Value> {
     let (tera_name, go_name, parameters) = *binding;
     let call_error = |message: String| tera::Error::message(format!("error calling {tera_name}: {message}"));
     let parameter_names =
@@ -107,7 +114,7 @@ fn call(pass: &RenderPass, binding: &Binding, piped: Option<&tera::Value>, kwarg
         _ => go_name,
     };
     let function = functions::find(go_name).ok_or_else(|| call_error("no such function".to_owned()))?;
-    let result = pass.check_enabled(go_name).and_then(|()| function.call(pass, &arguments));
+    let result = render_pass.check_enabled(go_name).and_then(|()| function.call(render_pass, &arguments));
     result.map(|value| to_tera(&value)).map_err(|error| call_error(error.0))
 }
 

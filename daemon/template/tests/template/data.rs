@@ -82,7 +82,7 @@ fn variable_items_print_as_their_values() {
 }
 
 #[test]
-fn pass_with_missing_data_has_no_output_and_lists_missing_dependencies() {
+fn rendering_with_missing_data_has_no_output_and_lists_missing_dependencies() {
     for (engine, text) in [
         (Go, r#"{{ nomadVar "absent" }}{{ nomadService "x" }}{{ index (service "db") 0 }}"#),
         (

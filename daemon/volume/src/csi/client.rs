@@ -80,14 +80,19 @@ impl CsiClient {
     }
 
     /// Sends an identity or capability query, without retries. `path` is like `/csi.v1.Identity/Probe`.
-    pub async fn query<Resp>(&self, path: &'static str) -> Result<Resp, CallError> where Resp: prost::Message + Default + 'static,
+    pub async fn query<Resp>(&self, path: &'static str) -> Result<Resp, CallError>
+    where
+        Resp: prost::Message + Default + 'static,
     {
         let response = self.call_once(path, super::wire::Empty {}, QUERY_TIMEOUT.min(self.timeout)).await;
         response.map_err(|status| call_error(path, &status, &Map::new()))
     }
 
     /// Runs an idempotent volume operation. The values of `secrets` are removed from an error's message.
-    pub async fn call<Req, Resp>(&self, path: &'static str, request: Req, secrets: &Map) -> Result<Resp, CallError> where Req: prost::Message + Clone + 'static, Resp: prost::Message + Default + 'static,
+    pub async fn call<Req, Resp>(&self, path: &'static str, request: Req, secrets: &Map) -> Result<Resp, CallError>
+    where
+        Req: prost::Message + Clone + 'static,
+        Resp: prost::Message + Default + 'static,
     {
         let (mut attempt, mut backoff) =
             (1, nomadd_runtime::Backoff::new(INITIAL_BACKOFF, INITIAL_BACKOFF * MAX_ATTEMPTS));
@@ -103,7 +108,10 @@ impl CsiClient {
         }
     }
 
-    async fn call_once<Req, Resp>(&self, path: &'static str, request: Req, timeout: Duration) -> Result<Resp, Status> where Req: prost::Message + 'static, Resp: prost::Message + Default + 'static,
+    async fn call_once<Req, Resp>(&self, path: &'static str, request: Req, timeout: Duration) -> Result<Resp, Status>
+    where
+        Req: prost::Message + 'static,
+        Resp: prost::Message + Default + 'static,
     {
         let call = async {
             let endpoint = Endpoint::from_static("http://localhost");

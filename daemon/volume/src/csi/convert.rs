@@ -27,7 +27,7 @@ pub(super) fn capability(
         "file-system" => (None, Some(wire::MountVolume { fs_type, mount_flags: mount_flags.unwrap_or_default() })),
         _ => return Err(Error::Invalid(format!("unknown attachment mode {attachment:?}"))),
     };
-    Ok(wire::VolumeCapability { block, mount, access_mode: Some(wire::Kind { value }) })
+    Ok(wire::VolumeCapability { block, mount, access_mode: Some(wire::EnumValue { value }) })
 }
 
 pub(super) fn usage_capability(usage: &VolumeUsage) -> Result<wire::VolumeCapability, Error> {

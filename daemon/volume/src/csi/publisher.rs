@@ -61,7 +61,7 @@ impl PublishRecord {
         let GrantedClaim { allocation, label, volume, usage, .. } = claim;
         let access = if usage.read_only { "ro" } else { "rw" };
         let usage = path_component(&format!("{access}-{}-{}", usage.attachment_mode, usage.access_mode));
-        let tail = Path::new(&path_component(&volume.id)).join(usage);
+        let volume_subdir = Path::new(&path_component(&volume.id)).join(usage);
         let requires_staging = plugin.info.node_info.as_ref().is_some_and(|info| info.requires_node_stage_volume);
         Self {
             allocation: *allocation,
@@ -70,8 +70,9 @@ impl PublishRecord {
             volume_id: volume.id.clone(),
             external_id: convert::external_id(volume),
             plugin_id: volume.plugin_id.clone(),
-            staging: requires_staging.then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&tail)),
-            target: Path::new("per-alloc").join(allocation.to_string()).join(tail),
+            staging: requires_staging
+                .then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&volume_subdir)),
+            target: Path::new("per-alloc").join(allocation.to_string()).join(volume_subdir),
             published: false,
             releasing: false,
         }
@@ -91,7 +92,7 @@ impl PublishRecord {
 pub struct Publisher {
     root: PathBuf,
     plugins: Arc<Registry>,
-    tasks: Tasks,
+    async_tasks: Tasks,
     store: RecordStore,
     records: watch::Sender<BTreeMap<String, PublishRecord>>,
     volume_locks: KeyedLock,
@@ -101,13 +102,13 @@ pub struct Publisher {
 
 impl Publisher {
     /// Loads the records under `root`, which need not exist and must contain no symlinks.
-    pub async fn open(root: PathBuf, plugins: Arc<Registry>, tasks: Tasks) -> Result<Arc<Self>, Error> {
+    pub async fn open(root: PathBuf, plugins: Arc<Registry>, async_tasks: Tasks) -> Result<Arc<Self>, Error> {
         let store = RecordStore(root.join("published"));
         let records = watch::Sender::new(
             store.load::<PublishRecord>().await?.into_iter().map(|record| (record.key(), record)).collect(),
         );
         let (volume_locks, directory_lock) = Default::default();
-        Ok(Arc::new(Self { root, plugins, tasks, store, records, volume_locks, directory_lock }))
+        Ok(Arc::new(Self { root, plugins, async_tasks, store, records, volume_locks, directory_lock }))
     }
 
     /// The host path of a node plugin's base directory. It outlives the plugin's allocations.
@@ -136,7 +137,7 @@ impl Publisher {
         // Insert before the first cancellation point, so that `unpublish` finds the record and waits for the lock.
         self.records.send_modify(|records| drop(records.insert(record.key(), record.clone())));
         let this = Arc::clone(self);
-        let work = self.tasks.spawn(TaskKind::Background, async move {
+        let work = self.async_tasks.spawn(TaskKind::Background, async move {
             let _guard = guard;
             this.mount(&plugin, claim, record).await
         });

@@ -42,11 +42,11 @@ messages! {
     }
     /// One capability of a plugin; exactly one field is set.
     PluginCapability {
-        1 service: Option<Kind> [message, optional],
-        2 volume_expansion: Option<Kind> [message, optional],
+        1 service: Option<EnumValue> [message, optional],
+        2 volume_expansion: Option<EnumValue> [message, optional],
     }
     /// A message that wraps the number of one enumeration value.
-    Kind {
+    EnumValue {
         1 value: i32 [int32],
     }
     /// The response of `ControllerGetCapabilities` and `NodeGetCapabilities`.
@@ -55,7 +55,7 @@ messages! {
     }
     /// One capability of the controller or node service.
     ServiceCapability {
-        1 rpc: Option<Kind> [message, optional],
+        1 rpc: Option<EnumValue> [message, optional],
     }
     /// The response of `Probe`; an absent `ready` means true.
     ProbeResponse {
@@ -85,7 +85,7 @@ messages! {
     VolumeCapability {
         1 block: Option<Empty> [message, optional],
         2 mount: Option<MountVolume> [message, optional],
-        3 access_mode: Option<Kind> [message, optional],
+        3 access_mode: Option<EnumValue> [message, optional],
     }
     /// The options of a volume with a file system.
     MountVolume {

@@ -53,8 +53,8 @@ fn segment() -> Vec<u8> {
     let mut records: Vec<(u8, Vec<u8>)> = vec![(2, [&1_u64.to_le_bytes()[..], &[9; 16], &[1]].concat())];
     for (index, (_, command)) in commands().into_iter().enumerate() {
         let encoded = command.encode().expect("the command encodes");
-        let head = [(index as u64).to_le_bytes(), 1_u64.to_le_bytes()].concat();
-        records.push((1, [&head[..], &[1], &1_700_000_000_000_000_000_i64.to_le_bytes(), &encoded].concat()));
+        let index_and_term = [(index as u64).to_le_bytes(), 1_u64.to_le_bytes()].concat();
+        records.push((1, [&index_and_term[..], &[1], &1_700_000_000_000_000_000_i64.to_le_bytes(), &encoded].concat()));
     }
     let body: Vec<u8> = records
         .iter()
@@ -70,12 +70,12 @@ fn segment() -> Vec<u8> {
     bytes
 }
 
-fn archive(stream: &[u8]) -> Vec<u8> {
+fn archive(encoded_state: &[u8]) -> Vec<u8> {
     let mut header = nomadd_raft::SnapshotHeader::default();
     (header.index, header.term, header.release) = (4, 1, "0.1.0".to_owned());
     let header = rmp_serde::to_vec_named(&header).expect("the header encodes");
     let mut bytes = b"nomaddS\x01".to_vec();
-    for part in [header.as_slice(), stream] {
+    for part in [header.as_slice(), encoded_state] {
         bytes.extend_from_slice(&(part.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&[0; 4]);
         bytes.extend_from_slice(part);

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_http::route::{Access, AnyOf, Object, ROUTES, Route};
+use nomadd_http::route::{Access, AnyOfCapabilities, ObjectKind, ROUTES, Route};
 use nomadd_tests::Agent;
 use nomadd_tests::acl::{ACL_ENABLED, Token};
 use serde_json::{Value, json};
@@ -16,7 +16,8 @@ use super::{owner_policy, run_in_namespace};
 fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
     let policy_block = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
     let capability_block = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
-    let namespace = |capabilities: AnyOf| capability_block("namespace \"hidden\"", json!([capabilities[0]]));
+    let namespace =
+        |capabilities: AnyOfCapabilities| capability_block("namespace \"hidden\"", json!([capabilities[0]]));
     let policy = match rule {
         Access::Management => return None,
         // A token may read only its own policies and roles, and this test requests others.
@@ -63,9 +64,9 @@ impl RouteFixture {
     async fn call(&self, token: &Token, method: &str, route: &Route, rule: Access) -> (u16, String) {
         let field = |name: &str| self.allocation[name].as_str().unwrap();
         let name = match rule {
-            Access::OnObject(Object::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
-            Access::OnObject(Object::Evaluation, _) => field("EvalID"),
-            Access::OnObject(Object::Deployment, _) => field("DeploymentID"),
+            Access::OnObject(ObjectKind::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
+            Access::OnObject(ObjectKind::Evaluation, _) => field("EvalID"),
+            Access::OnObject(ObjectKind::Deployment, _) => field("DeploymentID"),
             _ if route.pattern.starts_with("/v1/scaling") => self.scaling_policy.as_str().unwrap(),
             _ => "hidden",
         };

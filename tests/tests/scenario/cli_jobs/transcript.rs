@@ -9,7 +9,7 @@ use nomadd_tests::{Agent, wait_until};
 const COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
 /// A directory of recorded commands, replayed against an agent.
-pub struct Session<'a> {
+pub struct RecordedSession<'a> {
     pub agent: &'a Agent,
     /// Passed as `-token` unless it is empty.
     pub token: String,
@@ -49,7 +49,7 @@ fn normalize(line: &str) -> String {
 
 /// The lines that are compared. After `==> Monitoring` only the results count, since the progress lines depend on
 /// timing.
-fn comparable_lines(text: &str, keys: &[&str]) -> Vec<String> {
+fn comparable_lines(text: &str, line_prefixes: &[&str]) -> Vec<String> {
     let lines: Vec<String> = text.lines().map(normalize).filter(|line| !line.is_empty()).collect();
     let monitor_start = lines.iter().position(|line| line.starts_with("==> Monitoring")).unwrap_or(lines.len());
     let is_final =
@@ -63,7 +63,7 @@ fn comparable_lines(text: &str, keys: &[&str]) -> Vec<String> {
     let is_compared = |line: &String| {
         !line.contains("Index")
             && !line.contains("-check-index")
-            && (keys.is_empty() || keys.iter().any(|key| line.starts_with(key)))
+            && (line_prefixes.is_empty() || line_prefixes.iter().any(|key| line.starts_with(key)))
     };
     (0..lines.len()).filter(|index| is_result(*index)).map(|index| lines[index].clone()).filter(is_compared).collect()
 }
@@ -98,7 +98,7 @@ impl Recording {
     }
 
     /// An error must contain the recorded cause; nomadctl may append advice.
-    fn compare(&self, output: &CommandOutput, keys: &[&str]) -> Result<(), String> {
+    fn compare(&self, output: &CommandOutput, line_prefixes: &[&str]) -> Result<(), String> {
         let last_error_line = self
             .stderr
             .lines()
@@ -109,9 +109,11 @@ impl Recording {
             line.replace(&format!("Unexpected response code: {code} ("), "")
         });
         let cause = normalize(last_error_line.trim_start_matches("\t* ").trim_end_matches(')'));
-        let has_cause =
-            keys == ["-"] || output.stderr.lines().any(|line| normalize(line).contains(&cause)) || cause.is_empty();
-        let (expected, actual) = (comparable_lines(&self.stdout, keys), comparable_lines(&output.stdout, keys));
+        let has_cause = line_prefixes == ["-"]
+            || output.stderr.lines().any(|line| normalize(line).contains(&cause))
+            || cause.is_empty();
+        let (expected, actual) =
+            (comparable_lines(&self.stdout, line_prefixes), comparable_lines(&output.stdout, line_prefixes));
         if output.code == self.code && has_cause && actual == expected {
             return Ok(());
         }
@@ -122,7 +124,7 @@ impl Recording {
     }
 }
 
-impl<'a> Session<'a> {
+impl<'a> RecordedSession<'a> {
     /// Copies the recording's job files to the agent's directory. Returns `None` if the recordings are missing.
     pub fn open(name: &str, agent: &'a Agent) -> Option<Self> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/cli").join(name);
@@ -152,9 +154,9 @@ impl<'a> Session<'a> {
         finished.unwrap_or_else(|_| panic!("{args:?} did not exit within {COMMAND_TIMEOUT:?}"))
     }
 
-    async fn try_replay(&self, recording: &Recording, keys: &[&str]) -> Result<String, String> {
+    async fn try_replay(&self, recording: &Recording, line_prefixes: &[&str]) -> Result<String, String> {
         let output = self.ctl(&recording.args.iter().map(String::as_str).collect::<Vec<_>>(), &recording.stdin).await;
-        recording.compare(&output, keys).map(|()| output.stdout)
+        recording.compare(&output, line_prefixes).map(|()| output.stdout)
     }
 
     /// Runs each recorded command once; its whole output and exit code must match the recording.
@@ -164,17 +166,17 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Runs one command with `id` in place of the recorded ID. Unless `keys` is empty, only lines that start with one
+    /// Runs one command with `id` in place of the recorded ID. Unless `line_prefixes` is empty, only lines that start with one
     /// of them are compared; `["-"]` compares only the exit code.
-    pub async fn replay_with(&self, number: u32, id: &str, keys: &[&str]) -> String {
-        self.try_replay(&self.recording(number, id), keys)
+    pub async fn replay_with(&self, number: u32, id: &str, line_prefixes: &[&str]) -> String {
+        self.try_replay(&self.recording(number, id), line_prefixes)
             .await
             .unwrap_or_else(|difference| panic!("{number}: {difference}"))
     }
 
     /// Like `replay_with` for a read-only command, which is repeated until the cluster reaches the recorded state.
-    pub async fn replay_until_match(&self, number: u32, id: &str, keys: &[&str]) -> String {
+    pub async fn replay_until_match(&self, number: u32, id: &str, line_prefixes: &[&str]) -> String {
         let recording = self.recording(number, id);
-        wait_until(&format!("the state of recording {number}"), || self.try_replay(&recording, keys)).await
+        wait_until(&format!("the state of recording {number}"), || self.try_replay(&recording, line_prefixes)).await
     }
 }

@@ -1,14 +1,14 @@
 //! Job builders and wait helpers shared by the tests of identities, Vault, Consul and task inputs.
 
-use nomadd_tests::agent::DURABLE_CONFIG;
+use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
 pub const IDLE_SCRIPT: &str = "while :; do sleep 0.05; done";
 
 /// The configuration of an agent that can be restarted, without its ports and directories.
-pub fn durable_config(client: &str, extra: &str) -> String {
-    format!("{DURABLE_CONFIG}{extra}").replace("client {\n", &format!("client {{\n{client}\n"))
+pub fn durable_config(client_settings: &str, extra: &str) -> String {
+    format!("{PERSISTENT_STATE_CONFIG}{extra}").replace("client {\n", &format!("client {{\n{client_settings}\n"))
 }
 
 /// A job whose task `t` runs a script and is neither restarted nor rescheduled after a failure.

@@ -28,8 +28,9 @@ impl Fixture {
             let server = format!(
                 "server {{\n bootstrap_expect = 3\n server_join {{\n retry_join = {join:?}\n retry_interval = \"1s\"\n }}\n"
             );
-            let roles = nomadd_tests::agent::DURABLE_CONFIG.replace("server {\n", &server);
-            base_configs.push(format!("{ports}name = \"n{number}\"\n{roles}{}", vault.agent_config()));
+            let server_and_client_config = nomadd_tests::agent::PERSISTENT_STATE_CONFIG.replace("server {\n", &server);
+            base_configs
+                .push(format!("{ports}name = \"n{number}\"\n{server_and_client_config}{}", vault.agent_config()));
             agent.write_file("agent.hcl", &base_configs[number]);
             agent.spawn();
         }
@@ -130,10 +131,10 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     let Some(vault) = Vault::start(&[]).await else { return nomadd_testkit::skip("vault is not installed") };
     let mut fixture = Fixture::start(&vault);
     let script = format!("echo >> local/starts; {IDLE_SCRIPT}");
-    let steady = job("steady", &script, &template("local/a", r#"{{ (nomadVar "nomad/jobs/steady").v }}"#, ""));
-    let steady = steady.replace("reschedule {\n attempts = 0\n unlimited = false\n }", "");
+    let system_job = job("steady", &script, &template("local/a", r#"{{ (nomadVar "nomad/jobs/steady").v }}"#, ""));
+    let system_job = system_job.replace("reschedule {\n attempts = 0\n unlimited = false\n }", "");
     fixture.ctl_with_retry(0, "var put", &["-force", "nomad/jobs/steady", "v=1"]).await;
-    fixture.run_job(0, "steady", &steady.replacen("group ", "type = \"system\"\n group ", 1)).await;
+    fixture.run_job(0, "steady", &system_job.replacen("group ", "type = \"system\"\n group ", 1)).await;
     let before = fixture.until_running(0, "steady", |allocations| allocations.len() == 3).await;
 
     // Steps 1 to 3: TLS, the gossip key, and ACLs.

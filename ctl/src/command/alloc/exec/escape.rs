@@ -21,7 +21,7 @@ impl Escape {
 enum Position {
     #[default]
     LineStart,
-    Escape,
+    AfterEscapeChar,
     MidLine,
 }
 
@@ -37,13 +37,13 @@ impl EscapeScanner {
             match self.0 {
                 Position::LineStart if byte == escape.0 => {
                     // Hold the character back until the next byte decides its meaning.
-                    self.0 = Position::Escape;
+                    self.0 = Position::AfterEscapeChar;
                     continue;
                 }
-                Position::Escape if byte == b'.' => return (forwarded, true),
+                Position::AfterEscapeChar if byte == b'.' => return (forwarded, true),
                 // Typing the escape character twice sends it once.
-                Position::Escape if byte == escape.0 => {}
-                Position::Escape => forwarded.push(escape.0),
+                Position::AfterEscapeChar if byte == escape.0 => {}
+                Position::AfterEscapeChar => forwarded.push(escape.0),
                 _ => {}
             }
             forwarded.push(byte);

@@ -225,7 +225,7 @@ fn single_row_table(cells: impl Iterator<Item = (String, String)>) -> Option<Str
 
 /// Formats the placement metrics: the evaluated nodes and their scores.
 fn format_scores(metrics: &AllocationMetric) -> String {
-    let mut parts = placement::reasons(metrics, "  ");
+    let mut parts = placement::failure_reasons(metrics, "  ");
     parts.retain(|line| !line.contains("No nodes were eligible"));
     let names: BTreeSet<&str> =
         metrics.score_meta_data.iter().flat_map(|node| node.scores.keys().map(String::as_str)).collect();

@@ -239,13 +239,13 @@ impl NodeJournal {
     }
 
     async fn advance(&mut self) -> Result<(), String> {
-        self.next = next(&mut self.lines).await?;
+        self.next = read_journal_line(&mut self.lines).await?;
         Ok(())
     }
 }
 
 /// Reads the next line, skipping heartbeats.
-async fn next(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
+async fn read_journal_line(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
     let to_message = |error: ApiError| failure::format_error_chain(&error);
     while let Some(text) = lines.next().await.map_err(to_message)? {
         let value: Value = serde_json::from_str(&text).map_err(|error| format!("{text:?} is not JSON: {error}"))?;
@@ -284,7 +284,7 @@ struct JournalFollower {
 }
 
 impl LineSource for JournalFollower {
-    async fn next(&mut self) -> Result<Option<String>, String> {
+    async fn read_journal_line(&mut self) -> Result<Option<String>, String> {
         let line = self.next_line().await.map_err(|reason| format!("{} ({reason})", self.node_name))?;
         self.since = Some(Time(line.time.0 + 1));
         Ok(Some(self.formatter.format(&line)))
@@ -302,7 +302,7 @@ impl JournalFollower {
             }
         };
         // A followed journal has no end, so a closed stream is an error.
-        let line = next(&mut lines).await?.ok_or("the journal stream was closed")?;
+        let line = read_journal_line(&mut lines).await?.ok_or("the journal stream was closed")?;
         self.lines = Some(lines);
         Ok(line)
     }

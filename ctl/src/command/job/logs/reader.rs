@@ -34,7 +34,7 @@ pub struct LogReader {
 }
 
 impl LineSource for LogReader {
-    async fn next(&mut self) -> Result<Option<String>, String> {
+    async fn read_journal_line(&mut self) -> Result<Option<String>, String> {
         let line = self.next_line().await;
         let prefix = &self.log.line_prefix;
         line.map(|line| line.map(|line| format!("{prefix} {line}")))
@@ -119,7 +119,7 @@ impl LogReader {
     fn request(&self) -> Request {
         Request::get(format!("/v1/client/fs/logs/{}", self.log.allocation))
             .query("task", &self.log.task)
-            .query("type", self.log.kind)
+            .query("type", self.log.log_type)
     }
 
     /// Consumes a frame and returns the matching lines that it completes.

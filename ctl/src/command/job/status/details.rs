@@ -80,10 +80,9 @@ fn format_summary(view: &JobView) -> String {
 }
 
 fn format_placement_failures(evaluation: &Evaluation) -> String {
-    let groups =
-        evaluation.failed_tg_allocs.iter().take(MAX_FAILED_GROUPS).map(|(group, metric)| {
-            format!("Task Group {:?}:\n{}", &**group, placement::reasons(metric, "  ").join("\n"))
-        });
+    let groups = evaluation.failed_tg_allocs.iter().take(MAX_FAILED_GROUPS).map(|(group, metric)| {
+        format!("Task Group {:?}:\n{}", &**group, placement::failure_reasons(metric, "  ").join("\n"))
+    });
     let mut text = groups.collect::<Vec<_>>().join("\n\n");
     if evaluation.failed_tg_allocs.len() > MAX_FAILED_GROUPS {
         text.push_str(&format!(

@@ -40,7 +40,7 @@ fn from_fields(mut fields: Fields) -> Result<NodePool, Failure> {
     let Some((name, mut block)) = fields.take_labelled_block("node_pool")? else {
         return Err(Failure::new("Failed to parse input: it has no node_pool \"NAME\" { … } block"));
     };
-    fields.finish()?;
+    fields.reject_unknown_keys()?;
     let mut pool = NodePool {
         name,
         description: block.take_string("description")?.unwrap_or_default(),
@@ -53,9 +53,9 @@ fn from_fields(mut fields: Fields) -> Result<NodePool, Failure> {
             scheduler_algorithm: scheduler.take_string("scheduler_algorithm")?.unwrap_or_default(),
             memory_oversubscription_enabled: scheduler.take_bool("memory_oversubscription_enabled")?,
         });
-        scheduler.finish()?;
+        scheduler.reject_unknown_keys()?;
     }
-    block.finish()?;
+    block.reject_unknown_keys()?;
     Ok(pool)
 }
 

@@ -417,8 +417,8 @@ impl Capture {
 }
 
 /// Runs `action` for each item, with bounded concurrency.
-async fn for_each_concurrent<'a, T, F: Future<Output = ()>>(items: &'a [T], task: impl Fn(&'a T) -> F) {
-    stream::iter(items).map(task).buffer_unordered(MAX_CONCURRENT_REQUESTS).for_each(|()| async {}).await;
+async fn for_each_concurrent<'a, T, F: Future<Output = ()>>(items: &'a [T], action: impl Fn(&'a T) -> F) {
+    stream::iter(items).map(action).buffer_unordered(MAX_CONCURRENT_REQUESTS).for_each(|()| async {}).await;
 }
 
 fn pretty_json(value: &Value) -> String {

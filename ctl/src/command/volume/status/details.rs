@@ -104,11 +104,11 @@ fn topologies_table(volume: &CSIVolume) -> String {
 }
 
 /// Formats the claims, followed by the command that frees each.
-fn claims_table(volume: &CSIVolume, length: IdLength) -> String {
+fn claims_table(volume: &CSIVolume, id_length: IdLength) -> String {
     let mut table = Table::new(&["Alloc ID", "Job ID", "Node ID", "Mode", "Step", "Last Error"]);
     let mut advice = String::new();
     for claim in &volume.claims {
-        let (alloc_id, node_id) = (length.format(&claim.alloc_id), length.format(&claim.node_id));
+        let (alloc_id, node_id) = (id_length.format(&claim.alloc_id), id_length.format(&claim.node_id));
         table.add_row([&alloc_id, &claim.job_id, &node_id, &claim.mode, &claim.step, or_none(&claim.last_error)]);
         advice.push_str(&format!("\nTo free the claim of {alloc_id}{}", release_advice(volume, claim)));
     }

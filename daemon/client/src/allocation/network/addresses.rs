@@ -8,7 +8,7 @@ use nomadd_model::{AllocatedResources, Node, NodeNetworkAddress};
 use nomadd_network::PortMapping;
 use nomadd_rpc::AssignedAllocation;
 
-use super::DEFAULT_ALIAS;
+use super::DEFAULT_HOST_NETWORK;
 use crate::context::Context;
 use crate::fingerprint;
 
@@ -83,7 +83,7 @@ fn replacement_address<'a>(
     if host_addresses.contains(&stored) {
         return None;
     }
-    let alias = if host_network.is_empty() { DEFAULT_ALIAS } else { host_network };
+    let alias = if host_network.is_empty() { DEFAULT_HOST_NETWORK } else { host_network };
     let is_private = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => ip.is_private(),
         IpAddr::V6(ip) => ip.is_unique_local(),

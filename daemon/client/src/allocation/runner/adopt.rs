@@ -25,12 +25,12 @@ const STOP_ADOPTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl AllocRunner {
     /// Finds the processes that an earlier agent started.
-    pub(super) async fn adopt(&mut self, progress: &StoredRunnerState) {
+    pub(super) async fn adopt(&mut self, stored_state: &StoredRunnerState) {
         // Most persisted allocations are terminal.
-        if progress.is_done() {
+        if stored_state.is_done() {
             return;
         }
-        let results = self.adopt_all(progress).await;
+        let results = self.adopt_all(stored_state).await;
         if self.state_machine.is_suspended()
             && results.iter().any(|(.., outcome)| matches!(outcome, AdoptOutcome::Running(_)))
         {
@@ -48,13 +48,13 @@ impl AllocRunner {
     /// Looks up each task that may be running.
     async fn adopt_all<'a>(
         &mut self,
-        progress: &'a StoredRunnerState,
+        stored_state: &'a StoredRunnerState,
     ) -> Vec<(&'a SharedStr, &'a StoredTask, AdoptOutcome)> {
         let (store, allocation) = (self.context.store.clone(), self.shared.id);
         let executor_tasks =
-            self.context.pool.run(move || store.tasks_with_executors(allocation)).await.unwrap_or_default();
+            self.context.file_io_pool.run(move || store.tasks_with_executors(allocation)).await.unwrap_or_default();
         let mut results = Vec::new();
-        for (name, stored) in &progress.tasks {
+        for (name, stored) in &stored_state.tasks {
             let has_executor = executor_tasks.iter().any(|task| task == name.as_str());
             if !may_have_process(stored.phase, has_executor) || !self.state_machine.tasks().contains_key(name) {
                 continue;
@@ -75,7 +75,9 @@ impl AllocRunner {
             return AdoptOutcome::Lost(LossReason::NeverStarted);
         }
         let attempt = Attempt { restarts: self.restart_count(name), resumed_from: Some(stored.state.started_at) };
-        match driver::start(&self.context, &self.shared, name, TaskStart::new(TaskOrigin::Adopted), attempt).await {
+        match driver::start(&self.context, &self.shared, name, TaskStart::new(TaskOrigin::AlreadyRunning), attempt)
+            .await
+        {
             Ok((handle, _)) => AdoptOutcome::Running(handle),
             Err(_) => AdoptOutcome::Lost(LossReason::NeverStarted),
         }

@@ -75,13 +75,13 @@ impl AllocRunner {
     pub(super) async fn prerun(&mut self, origin: AllocOrigin) -> ControlFlow<()> {
         let mut entries = std::mem::take(&mut self.hooks.entries);
         self.hooks.pre_kill_done = false;
-        let mut flow = ControlFlow::Continue(());
+        let mut control_flow = ControlFlow::Continue(());
         for (hook, alloc) in &mut entries {
             let (name, is_cancellable) = (hook.name(), hook.is_cancellable());
             let call = hook.prerun(alloc, origin);
             let outcome = if is_cancellable { self.await_prerun(origin, call).await } else { Some(call.await) };
             let Some(outcome) = outcome else {
-                flow = ControlFlow::Break(());
+                control_flow = ControlFlow::Break(());
                 break;
             };
             if let Err(error) = outcome {
@@ -95,7 +95,7 @@ impl AllocRunner {
             }
         }
         self.hooks.entries = entries;
-        flow
+        control_flow
     }
 
     /// Waits for a `prerun` hook unless the allocation is stopped. A restored allocation that is already stopping gets

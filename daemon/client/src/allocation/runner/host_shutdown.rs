@@ -57,7 +57,7 @@ impl AllocRunner {
     /// Recreates missing directories. They may have been on an instance disk that does not survive a power-off.
     async fn ensure_directories(&mut self) {
         let (shared, access) = (Arc::clone(&self.shared), dir_access(&self.assigned));
-        let result = self.context.pool.run(move || {
+        let result = self.context.file_io_pool.run(move || {
             if !shared.directory.shared_dir().is_dir() {
                 tracing::warn!(id = %shared.id, "the directories of an allocation are missing; recreating them");
                 shared.directory.build(access)?;

@@ -31,7 +31,7 @@ impl MemoryGate {
         let available_mb = total_mb
             .saturating_sub(i64::try_from(reserved_mb).unwrap_or(i64::MAX))
             .saturating_sub(total_memory_mb(new));
-        let active_allocs = existing.filter(|alloc| !alloc.runner.is_closed());
+        let active_allocs = existing.filter(|alloc| !alloc.runner_inbox.is_closed());
         let existing = active_allocs
             .map(|alloc| (Arc::clone(alloc), total_memory_mb(&alloc.lock().assigned.allocation.allocated_resources)));
         let gate = Self { existing: existing.collect(), available_mb };
@@ -57,7 +57,7 @@ impl MemoryGate {
 
     /// The allocations that are not terminal. The channel to an allocation's runner closes when it becomes terminal.
     fn active_allocs(&self) -> impl Iterator<Item = &(Arc<SharedAllocState>, i64)> {
-        self.existing.iter().filter(|(alloc, _)| !alloc.runner.is_closed())
+        self.existing.iter().filter(|(alloc, _)| !alloc.runner_inbox.is_closed())
     }
 }
 
@@ -104,7 +104,7 @@ fn total_memory_mb(resources: &AllocatedResources) -> i64 {
 
 /// Waits until one of the allocations is terminal.
 pub async fn wait_for_any(allocs: &[&SharedAllocState]) {
-    let mut closed_futures: Vec<_> = allocs.iter().map(|alloc| Box::pin(alloc.runner.closed())).collect();
+    let mut closed_futures: Vec<_> = allocs.iter().map(|alloc| Box::pin(alloc.runner_inbox.closed())).collect();
     poll_fn(|context| match closed_futures.iter_mut().any(|closed| closed.as_mut().poll(context).is_ready()) {
         true => Poll::Ready(()),
         false => Poll::Pending,

@@ -114,7 +114,10 @@ impl AllocRunner {
         for alloc in &barrier.stopping {
             let mut last_message = String::new();
             while self
-                .await_unless(Self::is_host_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, alloc.runner.closed()))
+                .await_unless(
+                    Self::is_host_stopping,
+                    tokio::time::timeout(WAIT_EVENT_DELAY, alloc.runner_inbox.closed()),
+                )
                 .await?
                 .is_err()
             {
@@ -145,18 +148,18 @@ impl AllocRunner {
             }
         }
         let remote_previous = match barrier.disk_source.as_mut()? {
-            Predecessor::Local(chain) => {
+            Predecessor::Local(predecessors) => {
                 // A stopped allocation takes the files too, because its successor looks for them here.
-                if let Some(owner_index) = chain.iter().position(|(alloc, _)| alloc.lock().has_directories) {
+                if let Some(owner_index) = predecessors.iter().position(|(alloc, _)| alloc.lock().has_directories) {
                     // Release the older predecessors for garbage collection; this one may need their disk space.
-                    chain.truncate(owner_index + 1);
+                    predecessors.truncate(owner_index + 1);
                     // Even if directories were created before an agent restart, the predecessor has the files until
                     // `prepare` moves them.
                     self.shared.lock().has_directories = false;
-                    return chain.last().map(|(previous, _)| previous.directory.clone());
+                    return predecessors.last().map(|(previous, _)| previous.directory.clone());
                 }
                 // None of them started, so the files are still with the predecessor of the oldest.
-                chain.last()?.0.lock().assigned.allocation.previous_allocation
+                predecessors.last()?.0.lock().assigned.allocation.previous_allocation
             }
             Predecessor::Remote(previous) => *previous,
         };
@@ -221,13 +224,13 @@ impl AllocRunner {
 
     async fn try_prepare(&mut self, inherited_dir: Option<AllocationDirectory>) -> Result<(), PrepareError> {
         let (shared, store) = (Arc::clone(&self.shared), self.context.store.clone());
-        let (assigned, progress) = (Arc::clone(&self.assigned), self.state_machine.to_stored());
-        self.last_persisted = Some(progress.clone());
+        let (assigned, stored_state) = (Arc::clone(&self.assigned), self.state_machine.to_stored());
+        self.last_persisted = Some(stored_state.clone());
         let access = dir_access(&assigned);
         // A stopped allocation without inherited files gets no directories, or its successor would look for the files
         // there.
         let needs_directories = inherited_dir.is_some() || !self.is_cancelled();
-        let prepared = self.context.pool.run(move || -> Result<(), PrepareError> {
+        let prepared = self.context.file_io_pool.run(move || -> Result<(), PrepareError> {
             let directory = &shared.directory;
             if needs_directories {
                 directory.build(access)?;
@@ -244,7 +247,7 @@ impl AllocRunner {
             // From now on a successor finds the files here.
             shared.lock().has_directories |= needs_directories;
             disk_migration::remove_staging_directory(directory);
-            Ok(store.create_allocation(&assigned, &progress)?)
+            Ok(store.create_allocation(&assigned, &stored_state)?)
         });
         prepared.await?
     }
@@ -259,7 +262,7 @@ impl AllocRunner {
             previous,
             successor: self.shared.id,
             directory: self.shared.directory.clone(),
-            tasks: group.tasks.iter().map(|task| task.name.to_string()).collect(),
+            task_names: group.tasks.iter().map(|task| task.name.to_string()).collect(),
             max_bytes: u64::try_from(group.ephemeral_disk.size_mb).unwrap_or_default().saturating_mul(MIB),
         };
         let fetched = if migrates {
@@ -388,7 +391,7 @@ fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
 async fn orphaned_directory(context: &Context, previous: AllocationId) -> Option<AllocationDirectory> {
     let orphan = AllocationDirectory::new(&context.config.alloc_dir, previous);
     let (store, shared_dir) = (context.store.clone(), orphan.shared_dir());
-    let is_orphaned = context.pool.run(move || shared_dir.is_dir() && !store.contains(previous)).await;
+    let is_orphaned = context.file_io_pool.run(move || shared_dir.is_dir() && !store.contains(previous)).await;
     is_orphaned.unwrap_or(false).then_some(orphan)
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::AllocRunner;
 use crate::allocation::shared::{ReplySender, RequestError, RestartRequest, RunnerMessage, job_and_group};
 use crate::allocation::state_machine::AllocationInput;
-use crate::allocation::task::{Phase, TaskMachine};
+use crate::allocation::task::{Phase, TaskStateMachine};
 
 impl AllocRunner {
     /// Restarts tasks. Unless only one is restarted, the group's services are deregistered for the group's
@@ -29,9 +29,9 @@ impl AllocRunner {
                 TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with_detail(detail::DELAY, delay.as_nanos());
             self.handle_input(AllocationInput::Event(None, event));
         }
-        let (delay, runner) = (delay.to_std(), self.shared.runner.clone());
+        let (delay, runner) = (delay.to_std(), self.shared.runner_inbox.clone());
         self.hooks.begin_restart();
-        self.background_tasks.spawn(TaskKind::Request, async move {
+        self.async_tasks.spawn(TaskKind::Request, async move {
             let (outcome_sender, outcome) = oneshot::channel();
             drop(tokio::time::timeout(delay, runner.closed()).await);
             // A runner that has exited drops the message, and with it the sender of the outcome.
@@ -68,7 +68,7 @@ impl AllocRunner {
             RestartRequest::ByHook(reason, mode) => AllocationInput::HookRestart(None, reason, mode),
             RestartRequest::AllTasks => AllocationInput::RestartAll,
         });
-        self.background_tasks.spawn(TaskKind::Request, async move {
+        self.async_tasks.spawn(TaskKind::Request, async move {
             let all_exited = async {
                 for (_, handle) in old_processes {
                     handle.wait().await;
@@ -104,7 +104,7 @@ impl AllocRunner {
             self.handle_input(AllocationInput::Signaled(name.clone(), signal.to_owned()));
         }
         let signal = signal.to_owned();
-        self.background_tasks.spawn(TaskKind::Request, async move {
+        self.async_tasks.spawn(TaskKind::Request, async move {
             let mut errors = Vec::new();
             for (name, handle) in running {
                 if let Err(error) = handle.signal_by_name(&signal).await {
@@ -117,7 +117,7 @@ impl AllocRunner {
 }
 
 /// Whether a task is running or being restarted. In the latter case a restart request is already satisfied.
-fn is_running_or_restarting(task: &TaskMachine) -> bool {
+fn is_running_or_restarting(task: &TaskStateMachine) -> bool {
     match task.phase() {
         Phase::Running | Phase::ShutdownDelay | Phase::Stopping => true,
         Phase::Starting => task.state().restarts > 0,

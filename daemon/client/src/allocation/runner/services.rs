@@ -16,15 +16,15 @@ use crate::store::HookKey;
 pub(super) struct ServicesSync {
     reported_revision: u64,
     /// `None` if the servers' state is unknown.
-    reported: Option<Vec<ServiceInstance>>,
+    reported_instances: Option<Vec<ServiceInstance>>,
     saved_revision: u64,
-    saved: SavedChecks,
+    saved_checks: SavedChecks,
 }
 
 impl ServicesSync {
     /// Makes the next report include the services, if there ever were any.
     pub(super) fn resend(&mut self) {
-        (self.reported_revision, self.reported) = (0, None);
+        (self.reported_revision, self.reported_instances) = (0, None);
     }
 }
 
@@ -40,14 +40,14 @@ impl AllocRunner {
             return;
         }
         let (store, key) = (self.context.store.clone(), self.checks_key());
-        match self.context.pool.run(move || store.hook_state(&key)).await {
-            Ok(Ok(saved)) => self.services.saved = saved.unwrap_or_default(),
+        match self.context.file_io_pool.run(move || store.hook_state(&key)).await {
+            Ok(Ok(saved)) => self.services.saved_checks = saved.unwrap_or_default(),
             Ok(Err(error)) => {
                 tracing::warn!(id = %self.shared.id, error = error_chain(&error), "cannot read the saved checks")
             }
             Err(_shutting_down) => {}
         }
-        self.shared.services().restore(self.services.saved.clone(), owners);
+        self.shared.services().restore(self.services.saved_checks.clone(), owners);
     }
 
     /// After the agent has reattached to the running tasks, only those have yet to register.
@@ -68,7 +68,7 @@ impl AllocRunner {
         let instances = registry.instances()?;
         self.services.reported_revision = registry.revision();
         self.context.services_changed.notify_one();
-        let previous = self.services.reported.replace(instances.clone());
+        let previous = self.services.reported_instances.replace(instances.clone());
         (previous.as_ref() != Some(&instances)).then_some(instances)
     }
 
@@ -80,12 +80,12 @@ impl AllocRunner {
         };
         let Some(saved) = saved.flatten() else { return };
         self.services.saved_revision = revision;
-        if saved == self.services.saved {
+        if saved == self.services.saved_checks {
             return;
         }
         let (store, key, state) = (self.context.store.clone(), self.checks_key(), saved.clone());
-        match self.context.pool.run(move || store.put_hook_state(&key, &state)).await {
-            Ok(Ok(())) => self.services.saved = saved,
+        match self.context.file_io_pool.run(move || store.put_hook_state(&key, &state)).await {
+            Ok(Ok(())) => self.services.saved_checks = saved,
             Ok(Err(error)) => {
                 tracing::warn!(id = %self.shared.id, error = error_chain(&error), "cannot save the checks")
             }

@@ -16,8 +16,8 @@ use crate::allocation::task_runner::TaskControl;
 const SIGINT: i32 = 2;
 
 impl AllocRunner {
-    pub(super) fn spawn_task_runner(&mut self, name: &SharedStr, adopted: Option<Handle>) {
-        let control = TaskControl::spawn(&self.background_tasks, &self.context, &self.shared, name, adopted);
+    pub(super) fn spawn_task_runner(&mut self, name: &SharedStr, adopted_process: Option<Handle>) {
+        let control = TaskControl::spawn(&self.async_tasks, &self.context, &self.shared, name, adopted_process);
         self.task_runners.insert(name.clone(), control);
     }
 
@@ -33,7 +33,7 @@ impl AllocRunner {
             control.modify_desired(|desired| {
                 for TaskAction { action, .. } in actions.iter().filter(|action| action.task == *name) {
                     match action {
-                        Action::Start => (desired.starts, desired.stop) = (desired.starts + 1, None),
+                        Action::Start => (desired.start_requests, desired.stop) = (desired.start_requests + 1, None),
                         Action::Stop => desired.stop = Some(self.kill_config(name)),
                     }
                 }

@@ -4,9 +4,9 @@
 
 use nomadd_model::Time;
 
-use super::{AllocationMachine, StopStage, TaskAction};
+use super::{AllocationStateMachine, StopStage, TaskAction};
 use crate::allocation::rules::LifecycleRole;
-use crate::allocation::task::{KillMode, TaskInput, TaskMachine};
+use crate::allocation::task::{KillMode, TaskInput, TaskStateMachine};
 
 const FORCE_STOP_REASON: &str = "Forced stop: the poststop task did not finish within its kill_timeout";
 
@@ -20,7 +20,7 @@ pub(super) enum ForceStopState {
     ActiveSince(Time),
 }
 
-impl AllocationMachine {
+impl AllocationStateMachine {
     pub(super) fn force_stop(&mut self) {
         if self.force_stop_state == ForceStopState::None {
             self.force_stop_state = ForceStopState::Requested;
@@ -33,7 +33,7 @@ impl AllocationMachine {
     }
 
     pub(super) fn stop_overdue_poststop(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
-        if self.force_stop_state == ForceStopState::Requested && self.stage == StopStage::Done {
+        if self.force_stop_state == ForceStopState::Requested && self.stop_stage == StopStage::Done {
             self.force_stop_state = ForceStopState::ActiveSince(now);
         }
         for name in
@@ -49,7 +49,7 @@ impl AllocationMachine {
         }
     }
 
-    fn force_stop_deadline(&self, task: &TaskMachine) -> Option<Time> {
+    fn force_stop_deadline(&self, task: &TaskStateMachine) -> Option<Time> {
         let ForceStopState::ActiveSince(since) = self.force_stop_state else { return None };
         let is_limited = task.rules().role == LifecycleRole::Poststop && !task.is_dead() && !task.is_being_killed();
         is_limited.then(|| since.plus(task.rules().kill_timeout))

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use nomadd_model::{SharedStr, Time};
 
-use super::{AllocationMachine, TaskAction};
+use super::{AllocationStateMachine, TaskAction};
 use crate::allocation::rules::LifecycleRole;
 use crate::allocation::task::{Phase, RestartMode, TaskInput};
 
-impl AllocationMachine {
+impl AllocationStateMachine {
     /// Restarts one task, or all running ones.
     pub(super) fn restart(
         &mut self,
@@ -29,9 +29,9 @@ impl AllocationMachine {
             );
         }
         let running = self.tasks.values().filter(|task| task.phase() == Phase::Running);
-        let ranks: BTreeSet<u8> = running.map(|task| task.rules().stop_rank()).collect();
+        let stop_ranks: BTreeSet<u8> = running.map(|task| task.rules().stop_rank()).collect();
         // Tasks that stop in order also start in order. After a failure the restart policy of each decides instead.
-        let mode = if mode == RestartMode::Requested && ranks.len() > 1 { RestartMode::Rerun } else { mode };
+        let mode = if mode == RestartMode::Requested && stop_ranks.len() > 1 { RestartMode::Rerun } else { mode };
         self.tasks.values_mut().for_each(|task| task.queue_restart(reason, mode, now));
     }
 

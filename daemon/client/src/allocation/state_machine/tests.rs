@@ -22,17 +22,17 @@ fn rules(role: LifecycleRole) -> TaskRules {
 
 /// A state machine with a simulated clock.
 struct Scenario {
-    machine: AllocationMachine,
+    state_machine: AllocationStateMachine,
     now: Time,
 }
 
 impl Scenario {
     fn new(group: GroupRules, tasks: &[(&str, TaskRules)]) -> Self {
         let tasks = tasks.iter().map(|(name, rules)| (SharedStr::from(*name), rules.clone())).collect();
-        Self { machine: AllocationMachine::new(group, tasks, time_at(0)), now: time_at(0) }
+        Self { state_machine: AllocationStateMachine::new(group, tasks, time_at(0)), now: time_at(0) }
     }
     fn handle(&mut self, input: AllocationInput) -> Vec<String> {
-        let actions = self.machine.handle(input, self.now, 0);
+        let actions = self.state_machine.handle(input, self.now, 0);
         actions.iter().map(|action| format!("{:?} {}", action.action, action.task).to_lowercase()).collect()
     }
     fn start(&mut self) -> Vec<String> {
@@ -52,7 +52,7 @@ impl Scenario {
         self.handle(AllocationInput::Tick)
     }
     fn last_event(&self, task: &str) -> String {
-        self.machine.tasks[task].state().events.last().unwrap().display_message()
+        self.state_machine.tasks[task].state().events.last().unwrap().display_message()
     }
 }
 
@@ -65,8 +65,8 @@ fn setup_failure_fails_every_task_with_the_reason() {
         &[("web", rules(LifecycleRole::Main)), ("last", rules(LifecycleRole::Poststop))],
     );
     assert_eq!(scenario.handle(AllocationInput::SetupFailed("no network".to_owned())), NO_ACTIONS);
-    assert!(scenario.machine.is_done());
-    assert_eq!(scenario.machine.status(), (ClientStatus::Failed, "Failed tasks"));
+    assert!(scenario.state_machine.is_done());
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Failed, "Failed tasks"));
     assert_eq!(
         (scenario.last_event("web"), scenario.last_event("last")),
         ("no network".to_owned(), "no network".to_owned())
@@ -90,7 +90,7 @@ fn lifecycle_tasks_start_in_order_around_the_main_task() {
     assert_eq!(scenario.report_started("init"), NO_ACTIONS);
     assert_eq!(scenario.report_exited("init", 0), NO_ACTIONS);
     assert_eq!(scenario.report_started("side"), ["start main"]);
-    assert_eq!(scenario.machine.status(), (ClientStatus::Running, "Tasks are running"));
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Running, "Tasks are running"));
     assert_eq!(scenario.report_started("main"), ["start after"]);
     scenario.report_started("after");
     assert_eq!(scenario.report_exited("after", 0), NO_ACTIONS);
@@ -99,8 +99,8 @@ fn lifecycle_tasks_start_in_order_around_the_main_task() {
     assert_eq!(scenario.report_exited("side", 0), ["start cleanup"]);
     scenario.report_started("cleanup");
     scenario.report_exited("cleanup", 0);
-    assert!(scenario.machine.is_done());
-    assert_eq!(scenario.machine.status(), (ClientStatus::Complete, "All tasks have completed"));
+    assert!(scenario.state_machine.is_done());
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Complete, "All tasks have completed"));
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn a_failed_prestart_task_keeps_the_main_task_from_starting() {
     scenario.start();
     scenario.report_started("init");
     assert_eq!(scenario.report_exited("init", 1), NO_ACTIONS);
-    assert!(scenario.machine.is_done());
+    assert!(scenario.state_machine.is_done());
     assert_eq!(scenario.last_event("main"), "Task's sibling \"init\" failed");
-    assert_eq!(scenario.machine.status(), (ClientStatus::Failed, "Failed tasks"));
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Failed, "Failed tasks"));
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn the_leaders_exit_stops_the_other_tasks() {
     scenario.report_started("helper");
     assert_eq!(scenario.report_exited("boss", 0), ["stop helper"]);
     scenario.report_exited("helper", 143);
-    let events = &scenario.machine.tasks["helper"].state().events;
+    let events = &scenario.state_machine.tasks["helper"].state().events;
     assert!(events.iter().any(|event| event.display_message() == "Leader Task in Group dead"));
-    assert_eq!(scenario.machine.status().0, ClientStatus::Complete);
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Complete);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_failed_task_stops_its_siblings() {
     scenario.report_started("b");
     assert_eq!(scenario.report_exited("a", 1), ["stop b"]);
     scenario.report_exited("b", 0);
-    assert_eq!(scenario.machine.status(), (ClientStatus::Failed, "Failed tasks"));
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Failed, "Failed tasks"));
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn group_shutdown_delay_precedes_the_stop_and_can_be_skipped() {
     scenario.start();
     scenario.report_started("main");
     assert_eq!(scenario.stop(), NO_ACTIONS);
-    assert_eq!(scenario.machine.deadline(time_at(0)), Some(time_at(10)));
+    assert_eq!(scenario.state_machine.deadline(time_at(0)), Some(time_at(10)));
     assert_eq!(scenario.tick(10), ["stop main"]);
     let mut scenario = Scenario::new(group(), &[("main", rules(LifecycleRole::Main))]);
     scenario.start();
@@ -191,12 +191,12 @@ fn exceeding_max_run_duration_completes_without_running_poststop() {
         Scenario::new(group, &[("main", rules(LifecycleRole::Main)), ("cleanup", rules(LifecycleRole::Poststop))]);
     scenario.start();
     scenario.report_started("main");
-    assert_eq!(scenario.machine.deadline(time_at(1)), Some(time_at(60)));
+    assert_eq!(scenario.state_machine.deadline(time_at(1)), Some(time_at(60)));
     assert_eq!(scenario.tick(60), ["stop main"]);
     assert_eq!(scenario.last_event("main"), "allocation exceeded max_run_duration");
     assert_eq!(scenario.report_exited("main", 143), NO_ACTIONS);
-    assert!(scenario.machine.is_done());
-    assert_eq!(scenario.machine.status(), (ClientStatus::Complete, "allocation exceeded max_run_duration"));
+    assert!(scenario.state_machine.is_done());
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Complete, "allocation exceeded max_run_duration"));
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_failed_allocation_stays_failed_when_its_last_task_exceeds_max_run_duration(
     scenario.report_started("copy");
     assert_eq!(scenario.tick(60), ["stop copy"]);
     scenario.report_exited("copy", 143);
-    assert_eq!(scenario.machine.status().0, ClientStatus::Failed);
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Failed);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn in_place_update_does_not_extend_max_run_duration() {
     let mut scenario = Scenario::new(group.clone(), &[("main", rules(LifecycleRole::Main))]);
     scenario.start();
     scenario.report_started("main");
-    scenario.machine.replace_rules(group, BTreeMap::new(), time_at(50));
+    scenario.state_machine.replace_rules(group, BTreeMap::new(), time_at(50));
     assert_eq!(scenario.tick(60), ["stop main"]);
 }
 
@@ -245,17 +245,17 @@ fn an_allocation_is_healthy_when_all_tasks_ran_for_long_enough() {
     scenario.report_exited("init", 0);
     scenario.now = time_at(3);
     scenario.report_started("main");
-    assert_eq!(scenario.machine.deadline(time_at(3)), Some(time_at(13)));
+    assert_eq!(scenario.state_machine.deadline(time_at(3)), Some(time_at(13)));
     scenario.tick(12);
-    assert!(scenario.machine.health().is_none());
+    assert!(scenario.state_machine.health().is_none());
     assert_eq!(
-        scenario.machine.deadline(time_at(14)),
+        scenario.state_machine.deadline(time_at(14)),
         Some(time_at(14)),
         "an overdue health evaluation is due immediately"
     );
     scenario.tick(13);
-    assert_eq!(scenario.machine.health().unwrap().healthy, Some(true));
-    assert_eq!(scenario.machine.deadline(time_at(13)), None);
+    assert_eq!(scenario.state_machine.health().unwrap().healthy, Some(true));
+    assert_eq!(scenario.state_machine.deadline(time_at(13)), None);
 }
 
 #[test]
@@ -263,8 +263,8 @@ fn waiting_before_the_start_does_not_count_towards_deadlines() {
     let mut scenario = Scenario::new(with_health_checks(10, 60), &[("main", rules(LifecycleRole::Main))]);
     scenario.now = time_at(600);
     assert_eq!(scenario.start(), ["start main"]);
-    assert!(scenario.machine.health().is_none());
-    assert_eq!(scenario.machine.deadline(time_at(600)), Some(time_at(660)));
+    assert!(scenario.state_machine.health().is_none());
+    assert_eq!(scenario.state_machine.deadline(time_at(600)), Some(time_at(660)));
 }
 
 #[test]
@@ -273,12 +273,12 @@ fn an_allocation_is_unhealthy_when_a_task_fails_or_the_deadline_passes() {
     scenario.start();
     scenario.report_started("main");
     scenario.report_exited("main", 1);
-    assert_eq!(scenario.machine.health().unwrap().healthy, Some(false));
+    assert_eq!(scenario.state_machine.health().unwrap().healthy, Some(false));
     assert_eq!(scenario.last_event("main"), "Unhealthy because of failed task");
     let mut scenario = Scenario::new(with_health_checks(10, 60), &[("main", rules(LifecycleRole::Main))]);
     scenario.start();
     scenario.tick(60);
-    assert_eq!(scenario.machine.health().unwrap().healthy, Some(false));
+    assert_eq!(scenario.state_machine.health().unwrap().healthy, Some(false));
     assert_eq!(scenario.last_event("main"), "Task not running by healthy_deadline of 1m0s");
 }
 
@@ -289,7 +289,7 @@ fn migration_health_emits_no_task_events() {
     scenario.start();
     scenario.report_started("main");
     scenario.report_exited("main", 1);
-    assert_eq!(scenario.machine.health().unwrap().healthy, Some(false));
+    assert_eq!(scenario.state_machine.health().unwrap().healthy, Some(false));
     assert_ne!(scenario.last_event("main"), "Unhealthy because of failed task");
 }
 
@@ -302,16 +302,16 @@ fn restored_allocation_resumes_its_stop_sequence() {
     scenario.report_started("boss");
     scenario.report_started("helper");
     scenario.stop();
-    let bytes = rmp_serde::to_vec_named(&scenario.machine.to_stored()).unwrap();
-    let progress: StoredRunnerState = rmp_serde::from_slice(&bytes).unwrap();
+    let bytes = rmp_serde::to_vec_named(&scenario.state_machine.to_stored()).unwrap();
+    let stored_state: StoredRunnerState = rmp_serde::from_slice(&bytes).unwrap();
     let rules = tasks.iter().map(|(name, rules)| (SharedStr::from(*name), rules.clone())).collect();
-    let machine = AllocationMachine::restore(GroupRules::default(), rules, progress, time_at(5));
-    let mut scenario = Scenario { machine, now: time_at(5) };
+    let state_machine = AllocationStateMachine::restore(GroupRules::default(), rules, stored_state, time_at(5));
+    let mut scenario = Scenario { state_machine, now: time_at(5) };
     assert_eq!(
         scenario.handle(AllocationInput::Task("boss".into(), TaskInput::Adopted { started_at: time_at(0) })),
         ["stop boss"]
     );
-    assert_eq!(scenario.machine.tasks["helper"].phase(), Phase::Running);
+    assert_eq!(scenario.state_machine.tasks["helper"].phase(), Phase::Running);
     assert_eq!(scenario.report_exited("boss", 0), ["stop helper"]);
 }
 
@@ -322,7 +322,7 @@ fn an_adopted_task_whose_start_was_not_persisted_does_not_start_twice() {
     let adopted = ["a", "b"].map(|task| (SharedStr::from(task), TaskInput::Adopted { started_at: time_at(0) }));
     assert_eq!(scenario.handle(AllocationInput::AdoptedTasks(adopted.into())), NO_ACTIONS);
     assert_eq!(scenario.tick(1), NO_ACTIONS);
-    assert_eq!(scenario.machine.status().0, ClientStatus::Running);
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Running);
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn restart_all_reruns_lifecycle_tasks_in_order_after_all_have_exited() {
     scenario.report_started("init");
     assert_eq!(scenario.report_exited("init", 0), ["start main"]);
     assert_eq!(scenario.report_started("main"), ["start after"]);
-    assert_eq!(scenario.machine.status().0, ClientStatus::Running);
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Running);
 }
 
 #[test]
@@ -370,17 +370,18 @@ fn max_run_duration_does_not_affect_a_stopping_allocation() {
     scenario.start();
     scenario.report_started("main");
     assert_eq!(scenario.stop(), ["stop main"]);
-    assert_eq!(scenario.machine.deadline(time_at(61)), None);
+    assert_eq!(scenario.state_machine.deadline(time_at(61)), None);
     assert_eq!(scenario.tick(61), NO_ACTIONS);
     scenario.report_exited("main", 0);
-    assert_eq!(scenario.machine.status(), (ClientStatus::Complete, "All tasks have completed"));
+    assert_eq!(scenario.state_machine.status(), (ClientStatus::Complete, "All tasks have completed"));
 }
 
 /// Simulates an agent restart: a new state machine from the persisted state.
 fn after_agent_restart(scenario: &Scenario, tasks: &[(&str, TaskRules)]) -> Scenario {
     let rules = tasks.iter().map(|(name, rules)| (SharedStr::from(*name), rules.clone())).collect();
-    let machine = AllocationMachine::restore(GroupRules::default(), rules, scenario.machine.to_stored(), scenario.now);
-    Scenario { machine, now: scenario.now }
+    let state_machine =
+        AllocationStateMachine::restore(GroupRules::default(), rules, scenario.state_machine.to_stored(), scenario.now);
+    Scenario { state_machine, now: scenario.now }
 }
 
 #[test]
@@ -405,13 +406,13 @@ fn a_host_shutdown_stops_gracefully_and_resumes_only_after_confirmation() {
     assert_eq!(scenario.report_exited("boss", 1), ["stop side"]);
     assert_eq!(scenario.report_exited("side", 0), ["start cleanup"]);
     scenario.report_started("cleanup");
-    assert_eq!(scenario.machine.status().0, ClientStatus::Running);
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Running);
     assert_eq!(scenario.report_exited("cleanup", 0), NO_ACTIONS);
     // The status is not terminal, so the servers neither replace nor complete the allocation.
-    assert!(scenario.machine.is_suspended() && !scenario.machine.is_done());
-    assert_eq!(scenario.machine.status().0, ClientStatus::Pending);
-    assert!(scenario.machine.task_states().values().all(|state| !state.failed));
-    assert_eq!(scenario.machine.deadline(scenario.now), None);
+    assert!(scenario.state_machine.is_suspended() && !scenario.state_machine.is_done());
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Pending);
+    assert!(scenario.state_machine.task_states().values().all(|state| !state.failed));
+    assert_eq!(scenario.state_machine.deadline(scenario.now), None);
 
     let mut restarted = after_agent_restart(&scenario, &tasks);
     assert_eq!((restarted.start(), restarted.tick(1000)), (vec![], vec![]), "no server has confirmed the allocation");
@@ -422,8 +423,8 @@ fn a_host_shutdown_stops_gracefully_and_resumes_only_after_confirmation() {
 
     let mut stopped = after_agent_restart(&scenario, &tasks);
     assert_eq!(stopped.stop(), NO_ACTIONS, "its poststop tasks ran when the host stopped");
-    assert!(stopped.machine.is_done());
-    assert_eq!(stopped.machine.status(), (ClientStatus::Complete, "All tasks have completed"));
+    assert!(stopped.state_machine.is_done());
+    assert_eq!(stopped.state_machine.status(), (ClientStatus::Complete, "All tasks have completed"));
 }
 
 #[test]
@@ -437,8 +438,8 @@ fn a_stopping_allocation_becomes_terminal_at_a_host_shutdown() {
     assert_eq!(scenario.report_exited("web", 0), ["start last"]);
     scenario.report_started("last");
     scenario.report_exited("last", 0);
-    assert!(scenario.machine.is_done() && !scenario.machine.is_suspended());
-    assert_eq!(scenario.machine.status().0, ClientStatus::Complete);
+    assert!(scenario.state_machine.is_done() && !scenario.state_machine.is_suspended());
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Complete);
 }
 
 #[test]
@@ -452,8 +453,8 @@ fn an_allocation_stopped_during_a_host_shutdown_does_not_resume() {
     let mut restarted = after_agent_restart(&scenario, &tasks);
     assert_eq!(restarted.stop(), NO_ACTIONS);
     assert_eq!(restarted.report_exited("web", 0), NO_ACTIONS);
-    assert!(restarted.machine.is_done() && !restarted.machine.is_suspended());
-    assert_eq!(restarted.machine.status().0, ClientStatus::Complete);
+    assert!(restarted.state_machine.is_done() && !restarted.state_machine.is_suspended());
+    assert_eq!(restarted.state_machine.status().0, ClientStatus::Complete);
 }
 
 #[test]
@@ -464,8 +465,8 @@ fn an_allocation_that_finishes_during_a_host_shutdown_is_terminal() {
     scenario.report_started("work");
     assert_eq!(scenario.handle(AllocationInput::HostShutdown), NO_ACTIONS);
     scenario.report_exited("work", 0);
-    assert!(scenario.machine.is_done() && !scenario.machine.is_suspended());
-    assert_eq!(scenario.machine.status().0, ClientStatus::Complete);
+    assert!(scenario.state_machine.is_done() && !scenario.state_machine.is_suspended());
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Complete);
 }
 
 #[test]
@@ -477,10 +478,10 @@ fn a_suspended_allocation_fails_on_a_setup_error_and_otherwise_restarts_its_dead
     scenario.report_started("web");
     scenario.handle(AllocationInput::HostShutdown);
     scenario.report_exited("web", 0);
-    assert!(scenario.machine.is_suspended());
+    assert!(scenario.state_machine.is_suspended());
     let mut failed_setup = after_agent_restart(&scenario, &tasks);
     failed_setup.handle(AllocationInput::SetupFailed("no plugin".to_owned()));
-    assert_eq!(failed_setup.machine.status().0, ClientStatus::Failed);
+    assert_eq!(failed_setup.state_machine.status().0, ClientStatus::Failed);
     scenario.now = time_at(3600);
     assert_eq!(scenario.handle(AllocationInput::Resume), ["start web"]);
     scenario.report_started("web");
@@ -493,10 +494,10 @@ fn a_setup_error_after_a_power_loss_fails_the_allocation() {
     let mut scenario = Scenario::new(GroupRules::default(), &[("web", rules(LifecycleRole::Main))]);
     scenario.start();
     scenario.report_started("web");
-    scenario.machine.suspended = true;
+    scenario.state_machine.suspended = true;
     assert_eq!(scenario.handle(AllocationInput::SetupFailed("no plugin".to_owned())), NO_ACTIONS);
-    assert!(scenario.machine.is_done());
-    assert_eq!(scenario.machine.status().0, ClientStatus::Failed);
+    assert!(scenario.state_machine.is_done());
+    assert_eq!(scenario.state_machine.status().0, ClientStatus::Failed);
 }
 
 #[test]
@@ -509,9 +510,9 @@ fn a_restart_pending_at_a_power_loss_waits_for_the_servers() {
     scenario.start();
     scenario.report_started("web");
     assert_eq!(scenario.report_exited("web", 1), NO_ACTIONS);
-    (scenario.machine.suspended, scenario.now) = (true, time_at(3600));
+    (scenario.state_machine.suspended, scenario.now) = (true, time_at(3600));
     let mut restarted = after_agent_restart(&scenario, &tasks);
-    assert_eq!((restarted.machine.deadline(scenario.now), restarted.tick(3600)), (None, vec![]));
+    assert_eq!((restarted.state_machine.deadline(scenario.now), restarted.tick(3600)), (None, vec![]));
     assert_eq!(restarted.handle(AllocationInput::Resume), ["start web"]);
 }
 
@@ -531,7 +532,7 @@ fn after_a_power_loss_tasks_restart_in_order_including_prestart_tasks() {
     scenario.report_started("done");
     scenario.report_started("web");
     scenario.report_exited("done", 0);
-    scenario.machine.suspended = true;
+    scenario.state_machine.suspended = true;
     let mut restarted = after_agent_restart(&scenario, &tasks);
     for task in ["side", "web"] {
         let process_lost = TaskInput::ProcessLost { message: "the host was rebooted".to_owned() };
@@ -554,14 +555,14 @@ fn clock_that_is_behind_after_a_boot_does_not_delay_restarts() {
     scenario.report_started("web");
     assert_eq!(scenario.report_exited("web", 1), NO_ACTIONS);
     let now = time_at(-900);
-    (scenario.machine.suspended, scenario.now) = (true, now);
+    (scenario.state_machine.suspended, scenario.now) = (true, now);
     let mut restarted = after_agent_restart(&scenario, &tasks);
     assert_eq!(restarted.handle(AllocationInput::Resume), ["start web"]);
     restarted.report_started("web");
     assert_eq!(restarted.report_exited("web", 1), NO_ACTIONS);
     let interval = Duration::from_secs(600);
     assert_eq!(
-        restarted.machine.deadline(now),
+        restarted.state_machine.deadline(now),
         Some(now.plus(interval)),
         "the restart interval is not extended either"
     );
@@ -580,15 +581,15 @@ fn clock_step_preserves_remaining_durations() {
         scenario.report_started("web");
         scenario.tick(5);
         scenario.report_exited("side", 1);
-        let remaining = scenario.machine.deadline(scenario.now).unwrap().since(scenario.now);
-        scenario.machine.adjust_for_clock_step(Duration::from_secs(step_secs));
+        let remaining = scenario.state_machine.deadline(scenario.now).unwrap().since(scenario.now);
+        scenario.state_machine.adjust_for_clock_step(Duration::from_secs(step_secs));
         scenario.now = time_at(5 + step_secs);
-        assert_eq!(scenario.machine.deadline(scenario.now).unwrap().since(scenario.now), remaining);
+        assert_eq!(scenario.state_machine.deadline(scenario.now).unwrap().since(scenario.now), remaining);
         assert_eq!(scenario.tick(6 + step_secs), NO_ACTIONS);
-        assert!(scenario.machine.health().is_none() && !scenario.machine.is_stopping());
-        assert_eq!(scenario.machine.tasks()["web"].state().started_at, time_at(step_secs));
+        assert!(scenario.state_machine.health().is_none() && !scenario.state_machine.is_stopping());
+        assert_eq!(scenario.state_machine.tasks()["web"].state().started_at, time_at(step_secs));
         scenario.tick(601 + step_secs);
-        assert!(scenario.machine.is_stopping(), "max_run_duration has passed");
+        assert!(scenario.state_machine.is_stopping(), "max_run_duration has passed");
     }
 }
 
@@ -618,7 +619,7 @@ fn a_stop_during_an_ordered_restart_starts_nothing() {
     assert_eq!(scenario.stop(), NO_ACTIONS);
     assert_eq!(scenario.report_exited("main", 130), ["stop side"]);
     assert_eq!(scenario.report_exited("side", 130), NO_ACTIONS);
-    assert!(scenario.machine.is_done());
+    assert!(scenario.state_machine.is_done());
 }
 
 #[test]
@@ -646,13 +647,13 @@ fn a_forced_stop_limits_a_poststop_task_to_its_kill_timeout() {
         assert_eq!(scenario.report_exited("main", 0), ["start cleanup"]);
         scenario.report_started("cleanup");
         if !is_forced_early {
-            assert_eq!(scenario.machine.deadline(time_at(100)), None);
+            assert_eq!(scenario.state_machine.deadline(time_at(100)), None);
             assert_eq!(scenario.handle(AllocationInput::ForceStop), NO_ACTIONS);
         }
-        assert_eq!(scenario.machine.deadline(time_at(100)), Some(time_at(105)));
+        assert_eq!(scenario.state_machine.deadline(time_at(100)), Some(time_at(105)));
         assert_eq!(scenario.tick(105), ["stop cleanup"]);
         assert!(scenario.last_event("cleanup").starts_with("Forced stop"));
         assert_eq!(scenario.report_exited("cleanup", 130), NO_ACTIONS, "the poststop task should not restart");
-        assert_eq!(scenario.machine.status().0, ClientStatus::Complete);
+        assert_eq!(scenario.state_machine.status().0, ClientStatus::Complete);
     }
 }

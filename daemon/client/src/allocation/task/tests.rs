@@ -33,13 +33,13 @@ fn exit(code: i32) -> TaskInput {
 fn kill(mode: KillMode) -> TaskInput {
     TaskInput::Kill { reason: String::new(), mode }
 }
-fn running_task(rules: TaskRules) -> TaskMachine {
-    let mut task = TaskMachine::new(rules, time_at(0));
+fn running_task(rules: TaskRules) -> TaskStateMachine {
+    let mut task = TaskStateMachine::new(rules, time_at(0));
     assert_eq!(task.handle(TaskInput::Start, time_at(0), 0), Some(Action::Start));
     assert_eq!(task.handle(TaskInput::Started { started_at: time_at(0), warnings: vec![] }, time_at(0), 0), None);
     task
 }
-fn messages(task: &TaskMachine) -> Vec<String> {
+fn messages(task: &TaskStateMachine) -> Vec<String> {
     task.state().events.iter().map(TaskEvent::display_message).collect()
 }
 
@@ -95,7 +95,7 @@ fn an_immediate_kill_skips_the_shutdown_delay() {
 
 #[test]
 fn a_kill_during_the_start_takes_effect_after_it() {
-    let mut task = TaskMachine::new(rules(), time_at(0));
+    let mut task = TaskStateMachine::new(rules(), time_at(0));
     task.handle(TaskInput::Start, time_at(0), 0);
     assert_eq!(task.handle(kill(KillMode::Delayed), time_at(0), 0), None);
     assert_eq!(
@@ -106,7 +106,7 @@ fn a_kill_during_the_start_takes_effect_after_it() {
 
 #[test]
 fn kill_before_the_start_or_between_restarts_marks_the_task_dead() {
-    let mut task = TaskMachine::new(rules(), time_at(0));
+    let mut task = TaskStateMachine::new(rules(), time_at(0));
     task.handle(kill(KillMode::Delayed), time_at(0), 0);
     assert!(task.has_succeeded());
     let mut task = running_task(rules());
@@ -131,7 +131,7 @@ fn a_requested_restart_is_immediate_and_does_not_count() {
 
 #[test]
 fn fatal_start_failure_fails_the_task() {
-    let mut task = TaskMachine::new(rules(), time_at(0));
+    let mut task = TaskStateMachine::new(rules(), time_at(0));
     task.handle(TaskInput::Start, time_at(0), 0);
     let failure = StartFailure {
         step: StartStep::Driver,
@@ -148,7 +148,7 @@ fn long_event_details_are_truncated() {
     let long_message = format!("x{}", "ü".repeat(1 << 20));
     // The limit falls inside a multi-byte character.
     let expected = format!("x{}…", "ü".repeat(999));
-    let mut task = TaskMachine::new(rules(), time_at(0));
+    let mut task = TaskStateMachine::new(rules(), time_at(0));
     task.handle(TaskInput::Start, time_at(0), 0);
     let failure =
         StartFailure { step: StartStep::Driver, message: long_message.clone(), recoverability: Recoverability::Fatal };
@@ -157,7 +157,7 @@ fn long_event_details_are_truncated() {
     let mut stored = task.stored().clone();
     stored.state.events =
         vec![TaskEvent::new(Kind::DriverFailure, time_at(1)).with_detail(detail::DRIVER_ERROR, long_message)];
-    assert_eq!(messages(&TaskMachine::restore(rules(), stored)), [expected]);
+    assert_eq!(messages(&TaskStateMachine::restore(rules(), stored)), [expected]);
 }
 
 #[test]
@@ -165,13 +165,13 @@ fn restored_task_handles_adoption_and_process_loss() {
     let stored = running_task(rules()).stored().clone();
     let bytes = rmp_serde::to_vec_named(&stored).unwrap();
     let stored: StoredTask = rmp_serde::from_slice(&bytes).unwrap();
-    let mut task = TaskMachine::restore(rules(), stored.clone());
+    let mut task = TaskStateMachine::restore(rules(), stored.clone());
     assert_eq!(task.handle(TaskInput::Adopted { started_at: time_at(0) }, time_at(9), 0), None);
     assert_eq!(task.phase(), Phase::Running);
-    let mut task = TaskMachine::restore(rules(), stored.clone());
+    let mut task = TaskStateMachine::restore(rules(), stored.clone());
     let process_lost = TaskInput::ProcessLost { message: "the host was restarted".to_owned() };
     assert_eq!(task.handle(process_lost.clone(), time_at(9), 0), Some(Action::Start));
-    let mut task = TaskMachine::restore(rules(), stored);
+    let mut task = TaskStateMachine::restore(rules(), stored);
     task.handle(kill(KillMode::Delayed), time_at(9), 0);
     assert_eq!(task.handle(TaskInput::Adopted { started_at: time_at(0) }, time_at(9), 0), Some(Action::Stop));
     assert_eq!(task.handle(process_lost, time_at(9), 0), None);
@@ -203,12 +203,12 @@ fn a_rerun_task_waits_to_start_in_lifecycle_order() {
 
 #[test]
 fn an_interrupted_start_is_repeated_unless_the_task_is_being_killed() {
-    let mut task = TaskMachine::new(rules(), time_at(0));
+    let mut task = TaskStateMachine::new(rules(), time_at(0));
     task.handle(TaskInput::Start, time_at(0), 0);
     let stored = task.stored().clone();
-    let mut task = TaskMachine::restore(rules(), stored.clone());
+    let mut task = TaskStateMachine::restore(rules(), stored.clone());
     assert_eq!(task.handle(TaskInput::NotStarted, time_at(1), 0), Some(Action::Start));
-    let mut task = TaskMachine::restore(rules(), stored);
+    let mut task = TaskStateMachine::restore(rules(), stored);
     task.handle(kill(KillMode::Delayed), time_at(1), 0);
     assert_eq!(task.handle(TaskInput::NotStarted, time_at(1), 0), None);
     assert!(task.is_dead());
@@ -230,7 +230,7 @@ fn every_kind_of_restart_waits_for_the_shutdown_delay() {
 
 #[test]
 fn events_omit_errno_numbers_and_are_taken_once() {
-    let mut task = TaskMachine::new(rules(), time_at(0));
+    let mut task = TaskStateMachine::new(rules(), time_at(0));
     task.handle(TaskInput::Start, time_at(0), 0);
     assert_eq!(task.take_new_events().len(), 2);
     task.handle(TaskInput::StartFailed(StartFailure::fatal(std::io::Error::from_raw_os_error(13))), time_at(1), 0);

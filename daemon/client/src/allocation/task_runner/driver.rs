@@ -17,7 +17,7 @@ use crate::allocation::shared::{SharedAllocState, find_task, job_and_group};
 use crate::allocation::task::{Recoverability, StartFailure, StartStep, TaskExit};
 use crate::allocation::{network, task_env};
 use crate::context::Context;
-use crate::directory::{AllocationDirectory, Owner};
+use crate::directory::{AllocationDirectory, DirectoryOwner};
 use crate::hooks::TaskStart;
 
 /// A disk with fewer free bytes than this counts as full.
@@ -54,12 +54,13 @@ pub async fn start(
     warnings.extend(context.drivers.warnings(&driver, &task));
     let (directory, task_name) = (shared.directory.clone(), name.clone());
     let prepared = context.start_pool.run(move || {
-        let launch = pool_context.drivers.prepare(&driver, task)?;
-        let chowned = directory_owner(&launch).map_or(Ok(()), |owner| directory.chown_task_dirs(&task_name, owner));
-        Ok((launch, chowned))
+        let launch_spec = pool_context.drivers.prepare(&driver, task)?;
+        let chowned =
+            directory_owner(&launch_spec).map_or(Ok(()), |owner| directory.chown_task_dirs(&task_name, owner));
+        Ok((launch_spec, chowned))
     });
-    let mut launch = match prepared.await {
-        Ok(Ok((launch, Ok(())))) => launch,
+    let mut launch_spec = match prepared.await {
+        Ok(Ok((launch_spec, Ok(())))) => launch_spec,
         Ok(Ok((_, Err(error)))) => {
             destroy_task(context, &assigned, name).await;
             return Err(StartFailure::recoverable(error_chain(&error)));
@@ -69,21 +70,21 @@ pub async fn start(
     };
     // This comes after the driver's preparation, because its configuration may add limits.
     if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) | LaunchSpec::Container(process, _) =
-        &mut launch
+        &mut launch_spec
     {
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
         warnings.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
     }
     // A container joins the namespace by itself.
-    if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) = &mut launch
+    if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) = &mut launch_spec
         && process.container.is_none()
     {
-        process.network =
+        process.network_namespace =
             network::current_attachment(context, &assigned).and_then(|alloc_network| alloc_network.namespace.clone());
     }
-    match (launch, attempt.resumed_from) {
+    match (launch_spec, attempt.resumed_from) {
         (LaunchSpec::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), warnings)),
-        (launch, _) => match launch.start(&*context.supervisor, &context.runtime).await {
+        (launch_spec, _) => match launch_spec.start(&*context.supervisor, &context.runtime).await {
             Ok(handle) => Ok((handle, warnings)),
             Err(error) => {
                 destroy_task(context, &assigned, name).await;
@@ -108,7 +109,7 @@ fn task_context(
     let ((job, group), task) = job_and_group(&assigned).zip(find_task(&assigned, name)).ok_or_else(missing_task)?;
     let environment = task_env::for_task(context, shared, name).ok_or_else(missing_task)?;
     let resources = &assigned.allocation.allocated_resources.tasks;
-    let shares = resources.values().map(cpu_shares).sum();
+    let allocation_cpu_shares = resources.values().map(cpu_shares).sum();
     let TaskStart { mounts, network, image, origin: _, warnings: _ } = start;
     Ok(TaskContext {
         id: handle_id(&assigned, name),
@@ -129,7 +130,7 @@ fn task_context(
         image,
         limits: resources
             .get(name)
-            .map(|task_resources| task_limits(task_resources, shares, &context.node()))
+            .map(|task_resources| task_limits(task_resources, allocation_cpu_shares, &context.node()))
             .unwrap_or_default(),
         log: LogSpec {
             directory: shared.directory.logs(),
@@ -146,13 +147,13 @@ fn task_context(
 }
 
 /// The owner of a task's directories. A user that does not exist is reported when the process starts.
-fn directory_owner(launch: &LaunchSpec) -> Option<Owner> {
-    let spec = match launch {
-        LaunchSpec::Container(..) => return Some(Owner::Container),
+fn directory_owner(launch_spec: &LaunchSpec) -> Option<DirectoryOwner> {
+    let spec = match launch_spec {
+        LaunchSpec::Container(..) => return Some(DirectoryOwner::Container),
         LaunchSpec::Process(spec) | LaunchSpec::VirtualMachine(spec) => spec,
         LaunchSpec::Mock(_) => return None,
     };
-    let user = |uid, gid| Some(Owner::User { uid, gid });
+    let user = |uid, gid| Some(DirectoryOwner::User { uid, gid });
     match (&spec.container, &spec.user) {
         (Some(container), _) => user(container.user.uid, container.user.gid),
         (None, Some(name)) => users::lookup(name).ok().and_then(|account| user(account.uid, account.gid)),
@@ -192,7 +193,7 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
         return;
     }
     let path = directory.shared_dir();
-    let is_full = context.pool.run(move || {
+    let is_full = context.file_io_pool.run(move || {
         rustix::fs::statvfs(&path).is_ok_and(|stats| {
             stats.f_bavail.saturating_mul(stats.f_frsize) < MIN_FREE_BYTES || stats.f_files > 0 && stats.f_favail == 0
         })

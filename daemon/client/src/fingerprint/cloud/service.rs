@@ -71,7 +71,7 @@ async fn fetch(
     path: &str,
     header: Option<(&str, &str)>,
 ) -> Result<Option<String>, QueryError> {
-    let result = tokio::time::timeout(REQUEST_TIMEOUT, exchange(service, method, path, header)).await;
+    let result = tokio::time::timeout(REQUEST_TIMEOUT, send_request(service, method, path, header)).await;
     match result.map_err(|_| QueryError::Timeout(REQUEST_TIMEOUT))?? {
         (StatusCode::OK, text) => Ok(Some(text)),
         (StatusCode::NOT_FOUND, _) => Ok(None),
@@ -80,7 +80,7 @@ async fn fetch(
 }
 
 /// One request, on a connection of its own.
-async fn exchange(
+async fn send_request(
     service: SocketAddr,
     method: Method,
     path: &str,

@@ -45,8 +45,8 @@ impl AllocHook for CsiHook {
         let index = alloc_index(&alloc.assigned().allocation.name);
         // All allocations claim in one order, so that two of them never hold a volume each and wait for the other's.
         self.requests.sort_by_key(|(_, request)| request.source_for(index));
-        let was_ready = origin == AllocOrigin::Restored
-            && alloc.load_state::<VolumeProgress>().await? == Some(VolumeProgress::Ready);
+        let was_ready =
+            origin == AllocOrigin::Restored && alloc.load_state::<VolumesStage>().await? == Some(VolumesStage::Ready);
         for (label, request) in &self.requests {
             let source = request.source_for(index);
             let mut retry = VolumeRetry::new(alloc, format!("volume {source:?}"));
@@ -58,7 +58,7 @@ impl AllocHook for CsiHook {
                 created.map_err(|error| format!("volume {source:?}: {error}"))?;
             }
         }
-        Ok(alloc.save_state(VolumeProgress::Ready).await?)
+        Ok(alloc.save_state(VolumesStage::Ready).await?)
     }
 
     async fn pre_kill(&mut self, alloc: &AllocHandle) {
@@ -71,8 +71,7 @@ impl AllocHook for CsiHook {
             retry.log_and_back_off(error.to_string()).await;
         }
         // After a shutdown of the host the allocation runs again, so it keeps its claims.
-        if reason == PostrunReason::HostShutdown
-            || matches!(alloc.load_state().await, Ok(Some(VolumeProgress::Released)))
+        if reason == PostrunReason::HostShutdown || matches!(alloc.load_state().await, Ok(Some(VolumesStage::Released)))
         {
             return;
         }
@@ -102,7 +101,7 @@ impl AllocHook for CsiHook {
                 }
             }
         }
-        if let Err(error) = alloc.save_state(VolumeProgress::Released).await {
+        if let Err(error) = alloc.save_state(VolumesStage::Released).await {
             tracing::warn!(%error, alloc = %alloc.id(), "the release of volumes will be repeated at the next start");
         }
     }
@@ -110,7 +109,7 @@ impl AllocHook for CsiHook {
 
 /// How far the allocation's volumes have got. It is persisted.
 #[derive(PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum VolumeProgress {
+enum VolumesStage {
     Ready,
     Released,
 }
@@ -173,15 +172,15 @@ impl CsiHook {
 /// The backoff of one operation. Each new reason for waiting is reported once.
 struct VolumeRetry<'a> {
     alloc: &'a AllocHandle,
-    subject: String,
-    reason: String,
+    waiting_for: String,
+    reported_reason: String,
     backoff: Backoff,
 }
 
 impl<'a> VolumeRetry<'a> {
-    fn new(alloc: &'a AllocHandle, subject: String) -> Self {
+    fn new(alloc: &'a AllocHandle, waiting_for: String) -> Self {
         let backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&alloc.runtime().random, 0.25);
-        Self { alloc, subject, reason: String::new(), backoff }
+        Self { alloc, waiting_for, reported_reason: String::new(), backoff }
     }
 
     /// Runs a step, and reports it if it is slow and no more specific reason has been reported.
@@ -190,7 +189,7 @@ impl<'a> VolumeRetry<'a> {
         if let Ok(output) = timeout(SLOW_STEP_THRESHOLD, &mut work).await {
             return output;
         }
-        if self.reason.is_empty() || !self.backoff.is_at_max() {
+        if self.reported_reason.is_empty() || !self.backoff.is_at_max() {
             self.report(reason.to_owned()).await;
         }
         work.await
@@ -207,17 +206,17 @@ impl<'a> VolumeRetry<'a> {
 
     /// Logs the reason instead of emitting an event, because dead tasks accept no more events.
     async fn log_and_back_off(&mut self, reason: String) {
-        if reason != self.reason {
-            tracing::warn!(alloc = %self.alloc.id(), %reason, "an allocation is waiting for {}", self.subject);
-            self.reason = reason;
+        if reason != self.reported_reason {
+            tracing::warn!(alloc = %self.alloc.id(), %reason, "an allocation is waiting for {}", self.waiting_for);
+            self.reported_reason = reason;
         }
         self.backoff.sleep().await;
     }
 
     async fn report(&mut self, reason: String) {
-        if reason != self.reason {
-            self.alloc.report_waiting(format!("Waiting for {}: {reason}", self.subject)).await;
-            self.reason = reason;
+        if reason != self.reported_reason {
+            self.alloc.report_waiting(format!("Waiting for {}: {reason}", self.waiting_for)).await;
+            self.reported_reason = reason;
         }
     }
 }

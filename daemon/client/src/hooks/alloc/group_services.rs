@@ -33,8 +33,11 @@ impl AllocHook for GroupServicesHook {
         if origin == AllocOrigin::Fresh {
             self.registration.validate(alloc)?;
         }
-        let registration_origin =
-            if origin == AllocOrigin::Restored { RegistrationOrigin::Adopted } else { RegistrationOrigin::Started };
+        let registration_origin = if origin == AllocOrigin::Restored {
+            RegistrationOrigin::AlreadyRunning
+        } else {
+            RegistrationOrigin::Started
+        };
         self.registration.register(alloc, registration_origin);
         self.is_active = true;
         Ok(())

@@ -32,7 +32,7 @@ impl TaskHook for ArtifactsHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let current_boot_id = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
@@ -80,7 +80,8 @@ async fn resolve(task: &TaskHandle, block: TaskArtifact) -> Result<Artifact, Sta
             Recoverability::Fatal,
         )
     };
-    let destination = sandbox.resolve_destination(&task_files::host_environment(task).interpolate(&relative_dest));
+    let destination =
+        sandbox.resolve_destination(&task_files::environment_with_host_paths(task).interpolate(&relative_dest));
     let destination = destination.map_err(|error| invalid(&error))?;
     let owner = task_files::user_ids(task, task.user().filter(|_| chown)).await;
     Ok(Artifact {

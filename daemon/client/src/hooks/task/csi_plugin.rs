@@ -58,7 +58,7 @@ impl TaskHook for CsiPluginHook {
             let endpoint = format!("unix://{}", mount_dir.join(SOCKET).display());
             task.set_environment(BTreeMap::from([("CSI_ENDPOINT".to_owned(), endpoint)]));
         }
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let start_failure = |error: StorageError| StartFailure::recoverable(format!("csi_plugin: {error}"));

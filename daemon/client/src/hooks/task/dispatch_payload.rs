@@ -31,7 +31,7 @@ impl TaskHook for DispatchPayloadHook {
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
         let payload = task.alloc().assigned().job.as_ref().map(|job| job.payload.0.clone()).unwrap_or_default();
-        if start.origin == TaskOrigin::Adopted
+        if start.origin == TaskOrigin::AlreadyRunning
             || payload.is_empty()
             || matches!(task.load_state().await, Ok(Some(true)))
         {

@@ -62,7 +62,7 @@ async fn prepare(
     let now = task.alloc().runtime().clock.now();
     let saved: Option<IdentityToken> = task_files::load_private(task, &private_file_name(block)).await;
     let renew_at = match origin {
-        TaskOrigin::Adopted => {
+        TaskOrigin::AlreadyRunning => {
             saved.iter().for_each(|token| set_token_variable(task, block, token));
             saved.map_or(Some(now), |token| token.renew_at)
         }

@@ -22,7 +22,7 @@ impl TaskHook for ImageHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let (driver, config, directory) = (task.definition().driver, task.driver_config(), task.directory().root);

@@ -29,7 +29,7 @@ impl TaskHook for NetworkHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let (context, assigned, definition) = (&self.0, task.alloc().assigned(), task.definition());

@@ -28,7 +28,7 @@ impl TaskHook for PortsHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let (context, assigned) = (&self.0, task.alloc().assigned());

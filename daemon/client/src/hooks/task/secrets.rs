@@ -23,17 +23,17 @@ const PRIVATE_FILE: &str = "secrets";
 /// How long a variable may be missing before a task event reports it. It usually arrives at once.
 const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
 
-type Items = BTreeMap<String, String>;
+type SecretItems = BTreeMap<String, String>;
 
 struct SecretsHook {
     catalog: Cache,
-    session: Option<Session>,
+    vault_session: Option<Session>,
     is_fetched: bool,
 }
 
-pub(super) fn hook(task: &Task, catalog: &Cache, session: Option<Session>) -> Option<Box<dyn TaskHook>> {
+pub(super) fn hook(task: &Task, catalog: &Cache, vault_session: Option<Session>) -> Option<Box<dyn TaskHook>> {
     (!task.secrets.is_empty())
-        .then(|| Box::new(SecretsHook { catalog: catalog.clone(), session, is_fetched: false }) as _)
+        .then(|| Box::new(SecretsHook { catalog: catalog.clone(), vault_session, is_fetched: false }) as _)
 }
 
 #[async_trait]
@@ -49,7 +49,7 @@ impl TaskHook for SecretsHook {
         let definition = task.definition();
         let secrets: SecretMap = match task_files::load_private(task, PRIVATE_FILE).await {
             Some(secrets) => secrets,
-            None if start.origin == TaskOrigin::Adopted => return Ok(()),
+            None if start.origin == TaskOrigin::AlreadyRunning => return Ok(()),
             None => {
                 let fetched = try_join_all(definition.secrets.iter().map(|block| self.fetch(task, block))).await?;
                 let by_reference = definition.secrets.iter().zip(fetched).flat_map(|(block, items)| {
@@ -68,12 +68,12 @@ impl TaskHook for SecretsHook {
 }
 
 impl SecretsHook {
-    async fn fetch(&self, task: &TaskHandle, block: &Secret) -> Result<Items, StartFailure> {
+    async fn fetch(&self, task: &TaskHandle, block: &Secret) -> Result<SecretItems, StartFailure> {
         let environment = task.base_environment();
         let path = environment.interpolate(&block.path).trim_matches('/').to_owned();
         let setting = |key: &str| Some(environment.interpolate(block.config.as_ref()?.get(key)?.as_str()?));
         let error_message = |problem: &str| format!("Secret {:?}: {problem}", block.name);
-        match (block.provider.as_str(), &self.session) {
+        match (block.provider.as_str(), &self.vault_session) {
             ("nomad", _) => {
                 let alloc_namespace = task.alloc().assigned().allocation.namespace.clone();
                 let namespace =
@@ -115,7 +115,7 @@ impl SecretsHook {
         task: &TaskHandle,
         key: DataKey,
         describe: impl Fn(Option<String>) -> String,
-    ) -> Items {
+    ) -> SecretItems {
         let mut access = TaskAccess::new(&self.catalog, task.alloc().id(), task.name());
         let mut watch = access.watch(key.clone());
         let (report_at, mut reported) = (Instant::now() + MISSING_EVENT_DELAY, String::new());
@@ -141,7 +141,7 @@ impl SecretsHook {
 }
 
 /// The keys of a Vault secret. Values that are not strings become JSON.
-fn vault_items(response: &Value, is_kv2: bool) -> Items {
+fn vault_items(response: &Value, is_kv2: bool) -> SecretItems {
     let data = &response["data"];
     let is_nested = is_kv2 || data["data"].is_object() && data["metadata"]["version"].is_number();
     let items = if is_nested { &data["data"] } else { data }.as_object().into_iter().flatten();

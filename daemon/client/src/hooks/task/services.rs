@@ -27,8 +27,8 @@ impl TaskHook for ServicesHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
-            self.registration_origin = RegistrationOrigin::Adopted;
+        if start.origin == TaskOrigin::AlreadyRunning {
+            self.registration_origin = RegistrationOrigin::AlreadyRunning;
             return Ok(());
         }
         self.registration_origin = RegistrationOrigin::Started;

@@ -51,7 +51,8 @@ impl TaskHook for TaskApiHook {
             return Ok(());
         }
         let directory = task.directory().secrets;
-        let bound = task.alloc().pool().run(move || bind(&directory)).await.map_err(StartFailure::recoverable)?;
+        let bound =
+            task.alloc().file_io_pool().run(move || bind(&directory)).await.map_err(StartFailure::recoverable)?;
         match bound.and_then(UnixListener::from_std) {
             Ok(listener) => self.server = Some(task.alloc().spawn(serve(Arc::clone(&self.context), listener))),
             Err(error) if start.origin == TaskOrigin::Start => {

@@ -7,7 +7,7 @@ use nomadd_text::error_chain;
 
 use super::identity;
 use crate::context::Context;
-use crate::hooks::task_files::PRIVATE_MB;
+use crate::hooks::task_files::PRIVATE_TMPFS_MB;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
 struct TaskDirHook(Arc<Context>);
@@ -27,7 +27,7 @@ impl TaskHook for TaskDirHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let (directory, name) = (task.alloc().directory().clone(), task.name().clone());
@@ -35,9 +35,9 @@ impl TaskHook for TaskDirHook {
         let has_credentials = definition.vault.is_some()
             || !definition.secrets.is_empty()
             || identity::exposed_identities(&definition).next().is_some();
-        let built = self.0.pool.run(move || {
+        let built = self.0.file_io_pool.run(move || {
             directory.build_task(&name, definition.resources.secrets_mb)?;
-            if has_credentials { directory.mount_private_tmpfs(&name, PRIVATE_MB) } else { Ok(()) }
+            if has_credentials { directory.mount_private_tmpfs(&name, PRIVATE_TMPFS_MB) } else { Ok(()) }
         });
         built.await.map_err(StartFailure::recoverable)?.map_err(|error| StartFailure::recoverable(error_chain(&error)))
     }

@@ -25,7 +25,7 @@ pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<Session>) 
     if task.templates.is_empty() {
         return None;
     }
-    Some(Box::new(TemplateHook { context: Arc::clone(context), vault, watcher: None, watch_task: None }))
+    Some(Box::new(TemplateHook { context: Arc::clone(context), vault, watcher: None, background_watch: None }))
 }
 
 struct TemplateHook {
@@ -34,7 +34,7 @@ struct TemplateHook {
     /// Lives across restarts, so that its subscriptions keep their data while no server responds.
     watcher: Option<Arc<Mutex<Watcher>>>,
     /// Holds the watcher's lock from `poststart` to `pre_kill` or the next `prestart`.
-    watch_task: Option<BackgroundTask>,
+    background_watch: Option<BackgroundTask>,
 }
 
 #[async_trait]
@@ -44,7 +44,7 @@ impl TaskHook for TemplateHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        self.watch_task = None;
+        self.background_watch = None;
         let watcher = match &self.watcher {
             Some(watcher) => watcher,
             None => {
@@ -54,23 +54,23 @@ impl TaskHook for TemplateHook {
         let mut watcher = watcher.lock().await;
         match start.origin {
             TaskOrigin::Start => watcher.prepare_start().await?,
-            TaskOrigin::Adopted => watcher.adopt().await,
+            TaskOrigin::AlreadyRunning => watcher.resume_for_running_task().await,
         }
         Ok(())
     }
 
     async fn poststart(&mut self, task: &TaskHandle) {
         let Some(watcher) = self.watcher.clone() else { return };
-        self.watch_task = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
+        self.background_watch = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
     }
 
     /// A script that dies with the task must not count as a failure, and a task that is stopping needs no restart.
     async fn pre_kill(&mut self, _task: &TaskHandle) {
-        self.watch_task = None;
+        self.background_watch = None;
     }
 
     async fn stop(&mut self, _task: &TaskHandle) {
-        self.watch_task = None;
+        self.background_watch = None;
         self.watcher = None;
     }
 }

@@ -26,7 +26,7 @@ impl TaskHook for ValidateHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::Adopted {
+        if start.origin == TaskOrigin::AlreadyRunning {
             return Ok(());
         }
         let definition = task.definition();

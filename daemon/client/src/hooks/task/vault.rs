@@ -22,7 +22,8 @@ use crate::vault::{Lease, LeaseAction, VaultError};
 const PRIVATE_FILE: &str = "vault-token";
 const TOKEN_FILE: &str = "secrets/vault_token";
 
-struct VaultHook { block: VaultBlock,
+struct VaultHook {
+    block: VaultBlock,
     /// Absent if the node has no such cluster.
     session: Option<Session>,
     renewal: Option<BackgroundTask>,
@@ -31,7 +32,8 @@ struct VaultHook { block: VaultBlock,
 /// The login of one task.
 #[derive(Clone)]
 struct Login {
-    task: TaskHandle, block: VaultBlock,
+    task: TaskHandle,
+    block: VaultBlock,
     session: Session,
 }
 
@@ -65,7 +67,7 @@ impl TaskHook for VaultHook {
             return Ok(());
         }
         let token = match start.origin {
-            TaskOrigin::Adopted => saved.inspect(|token| login.expose_token(token)),
+            TaskOrigin::AlreadyRunning => saved.inspect(|token| login.expose_token(token)),
             TaskOrigin::Start => {
                 let now = task.alloc().runtime().clock.now();
                 let token = match saved.filter(|token| !token.lease.is_expired(now)) {
@@ -74,7 +76,7 @@ impl TaskHook for VaultHook {
                         login.log_in().await.map_err(|error| StartFailure::recoverable(login_error_message(&error)))?
                     }
                 };
-                login.publish(&token).await.map_err(StartFailure::recoverable)?;
+                login.persist_and_expose_token(&token).await.map_err(StartFailure::recoverable)?;
                 Some(token)
             }
         };
@@ -122,7 +124,7 @@ impl Login {
                     Err(error) => retry.back_off(&self.task, login_error_message(&error)).await,
                 }
             };
-            if let Err(message) = self.publish(&new_token).await {
+            if let Err(message) = self.persist_and_expose_token(&new_token).await {
                 self.task.emit(TaskEventKind::HookFailed, message).await;
             }
             let reason = "Vault: new Vault token acquired".to_owned();
@@ -154,7 +156,7 @@ impl Login {
         }
     }
 
-    async fn publish(&self, token: &VaultToken) -> Result<(), String> {
+    async fn persist_and_expose_token(&self, token: &VaultToken) -> Result<(), String> {
         task_files::save_private(&self.task, PRIVATE_FILE, token).await;
         self.expose_token(token);
         if self.block.disable_file {

@@ -62,7 +62,7 @@ async fn mounted_csi_volumes(
     for VolumeMount { volume: label, .. } in &definition.volume_mounts {
         let Some(volume) = task.alloc().volume(label) else { continue };
         let path = volume.path.clone();
-        match task.alloc().pool().run(move || nomadd_volume::mount::is_mount_point(&path)).await {
+        match task.alloc().file_io_pool().run(move || nomadd_volume::mount::is_mount_point(&path)).await {
             Ok(Ok(true)) => drop(volumes.insert(label.clone(), volume)),
             Ok(Ok(false)) => {}
             Ok(Err(error)) => return Err(StartFailure::recoverable(format!("volume {label:?}: {error}"))),

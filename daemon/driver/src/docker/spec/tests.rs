@@ -6,7 +6,7 @@ use nomadd_supervisor::container::DEFAULT_SHM_SIZE;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testing::context;
+use crate::testing::test_task_context;
 
 struct Fixture {
     config: Value,
@@ -36,16 +36,16 @@ impl Fixture {
         let config = ConfigReader::interpolated("docker", &keys::KEYS, &self.config).unwrap();
         keys::reject_unsupported(&config).map_err(|error| error.to_string())?;
         let store = Store::from_existing(&temp_dir);
-        let mut task = context(Value::Null);
+        let mut task = test_task_context(Value::Null);
         (self.customize_task)(&mut task);
-        let helper = Path::new("/no/helper");
+        let image_helper = Path::new("/no/helper");
         let inputs = SpecInputs {
-            settings: &self.settings,
+            plugin_config: &self.settings,
             store: &store,
-            helper,
+            image_helper,
             config: &config,
             image: &self.image,
-            root: &root,
+            rootfs: &root,
         };
         let process = inputs.build(task).map_err(|error| error.to_string());
         std::fs::remove_dir_all(&temp_dir).unwrap();

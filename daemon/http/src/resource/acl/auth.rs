@@ -5,7 +5,7 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{WriteRequest, apply_path_id, object_id, read, to_json_without};
+use super::{WriteRequest, apply_path_id, object_id, to_json_without, wait_and_read};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
@@ -13,7 +13,7 @@ use crate::response::{self, ApiResult};
 
 /// `GET /v1/acl/auth-methods`: public, so it shows only what a sign-in page needs.
 pub async fn list_methods(app: &App, req: ApiRequest) -> ApiResult {
-    let (meta, state) = read(app, &req, &[Table::AclAuthMethods]).await?;
+    let (meta, state) = wait_and_read(app, &req, &[Table::AclAuthMethods]).await?;
     let stubs = state.acl_auth_methods().map(|method| {
         json!({
             "Name": method.name, "Type": method.kind, "Default": method.default,
@@ -24,9 +24,9 @@ pub async fn list_methods(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// `/v1/acl/auth-method` and `/v1/acl/auth-method/NAME`: create, read, update, delete.
-pub async fn method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
+pub async fn handle_method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
     if let Some(name) = name.filter(|_| req.is_get()) {
-        let (meta, state) = read(app, &req, &[Table::AclAuthMethods]).await?;
+        let (meta, state) = wait_and_read(app, &req, &[Table::AclAuthMethods]).await?;
         let found = state
             .acl_auth_method(name)
             .ok_or_else(|| ApiError::not_found("ACL auth-method not found").with_meta(&meta))?;
@@ -47,7 +47,7 @@ pub async fn method(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult
 
 /// `GET /v1/acl/binding-rules`.
 pub async fn list_rules(app: &App, req: ApiRequest) -> ApiResult {
-    let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
+    let (meta, state) = wait_and_read(app, &req, &[Table::AclBindingRules]).await?;
     let omitted_fields = ["BindName", "BindType", "CreateTime", "ModifyTime", "Selector"];
     response::for_read(
         &req,
@@ -57,9 +57,9 @@ pub async fn list_rules(app: &App, req: ApiRequest) -> ApiResult {
 }
 
 /// `/v1/acl/binding-rule` and `/v1/acl/binding-rule/ID`: create, read, update, delete.
-pub async fn rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
+pub async fn handle_rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
     if let Some(id) = id.filter(|_| req.is_get()) {
-        let (meta, state) = read(app, &req, &[Table::AclBindingRules]).await?;
+        let (meta, state) = wait_and_read(app, &req, &[Table::AclBindingRules]).await?;
         let found = state.acl_binding_rule(object_id(id, "binding rule")?);
         return response::for_read(
             &req,

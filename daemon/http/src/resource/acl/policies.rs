@@ -5,7 +5,7 @@ use nomadd_model::AclPolicy;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{WriteRequest, read, require_segment, to_json_without};
+use super::{WriteRequest, require_segment, to_json_without, wait_and_read};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -18,9 +18,9 @@ fn caller_has_policy(req: &ApiRequest, name: &str) -> bool {
 
 /// `GET /v1/acl/policies`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
+    let (meta, state) = wait_and_read(app, &req, &[Table::AclPolicies]).await?;
     let visible = state.acl_policies().filter(|policy| {
-        policy.name.starts_with(req.text("prefix"))
+        policy.name.starts_with(req.parameter_or_empty("prefix"))
             && (req.authorization.acl.is_management() || caller_has_policy(&req, &policy.name))
     });
     response::for_read(&req, &meta, &visible.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>())
@@ -31,7 +31,7 @@ pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     if req.authorization.acl.is_management() {
         return list(app, req).await;
     }
-    let (meta, _) = read(app, &req, &[Table::AclPolicies]).await?;
+    let (meta, _) = wait_and_read(app, &req, &[Table::AclPolicies]).await?;
     let stubs: Vec<_> =
         req.authorization.grant.policies.iter().map(|policy| to_json_without(policy, &["Rules"])).collect();
     response::for_read(&req, &meta, &stubs)
@@ -46,7 +46,7 @@ pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     if !req.authorization.acl.is_management() && !caller_has_policy(&req, name) {
         return Err(denied("a management token, or a token that has this policy"));
     }
-    let (meta, state) = read(app, &req, &[Table::AclPolicies]).await?;
+    let (meta, state) = wait_and_read(app, &req, &[Table::AclPolicies]).await?;
     let policy = state.acl_policy(name).ok_or_else(|| ApiError::not_found("ACL policy not found").with_meta(&meta))?;
     let mut value = to_json_without(policy, &[]);
     value["RulesJSON"] = Policy::parse(&policy.rules).map(|parsed| parsed.to_json(&policy.rules)).unwrap_or_default();

@@ -4,7 +4,7 @@ use nomadd_model::AclRole;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{WriteRequest, apply_path_id, object_id, read, require_segment};
+use super::{WriteRequest, apply_path_id, object_id, require_segment, wait_and_read};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -17,8 +17,8 @@ fn is_visible(req: &ApiRequest, role: &AclRole) -> bool {
 
 /// `GET /v1/acl/roles`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    let (meta, state) = read(app, &req, &[Table::AclRoles]).await?;
-    let prefix = req.text("prefix");
+    let (meta, state) = wait_and_read(app, &req, &[Table::AclRoles]).await?;
+    let prefix = req.parameter_or_empty("prefix");
     let visible = state.acl_roles().filter(|role| is_visible(&req, role) && role.id.to_string().starts_with(prefix));
     response::for_read(&req, &meta, &visible.collect::<Vec<_>>())
 }
@@ -48,7 +48,7 @@ pub async fn handle(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
 }
 
 async fn find(app: &App, req: ApiRequest, predicate: impl Fn(&AclRole) -> bool) -> ApiResult {
-    let (meta, state) = read(app, &req, &[Table::AclRoles]).await?;
+    let (meta, state) = wait_and_read(app, &req, &[Table::AclRoles]).await?;
     let found = state.acl_roles().find(|role| predicate(role) && is_visible(&req, role));
     match found {
         Some(role) => response::for_read(&req, &meta, role),

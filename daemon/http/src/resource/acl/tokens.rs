@@ -6,7 +6,7 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 use serde_json::{Value, json};
 
-use super::{WriteRequest, read, to_json_without};
+use super::{WriteRequest, to_json_without, wait_and_read};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -27,8 +27,9 @@ pub async fn bootstrap(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `GET /v1/acl/tokens`: without secrets; sorted oldest first, or by accessor ID if the request has a `prefix`.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    let (mut meta, state) = read(app, &req, TABLES).await?;
-    let (paging, prefix, only_global) = (Paging::from_request(&req)?, req.text("prefix"), req.flag("global")?);
+    let (mut meta, state) = wait_and_read(app, &req, TABLES).await?;
+    let (paging, prefix, only_global) =
+        (Paging::from_request(&req)?, req.parameter_or_empty("prefix"), req.flag("global")?);
     let by_id = !prefix.is_empty();
     let sort_key = |token: &AclToken| (if by_id { 0 } else { token.create_index }, token.accessor_id.to_string());
     let matching =
@@ -41,8 +42,8 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let (page, next_token) = paging.page(
         tokens.iter(),
         |token| sort_key(token),
-        |token| ids::format_token(by_id, token.create_index, &token.accessor_id),
-        |token| ids::parse_token(by_id, token),
+        |token| ids::format_page_token(by_id, token.create_index, &token.accessor_id),
+        |token| ids::parse_page_token(by_id, token),
         |paging, token| paging.matches_filter(*token, AclToken::FIELDS),
         |token| to_json_without(token, &["ExpirationTTL"]),
     )?;
@@ -57,7 +58,7 @@ pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     if accessor != ANONYMOUS {
         return handle(app, req, Some(&accessor)).await;
     }
-    let (meta, _) = read(app, &req, TABLES).await?;
+    let (meta, _) = wait_and_read(app, &req, TABLES).await?;
     let anonymous = AclToken {
         accessor_id: accessor.clone(),
         name: "Anonymous Token".into(),
@@ -75,7 +76,7 @@ pub async fn handle(app: &App, req: ApiRequest, accessor: Option<&str>) -> ApiRe
         if !req.authorization.acl.is_management() && req.authorization.grant.accessor_id != accessor {
             return Err(denied("a management token, or this token itself"));
         }
-        let (meta, state) = read(app, &req, TABLES).await?;
+        let (meta, state) = wait_and_read(app, &req, TABLES).await?;
         let token =
             state.acl_token(accessor).ok_or_else(|| ApiError::not_found("ACL token not found").with_meta(&meta))?;
         return response::for_read(&req, &meta, &acl::with_role_names(&state, token));

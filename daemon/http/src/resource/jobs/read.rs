@@ -11,7 +11,7 @@ use crate::blocking;
 use crate::cache::CachedBody;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::response::{self, ApiResult, Meta};
+use crate::response::{self, ApiResult, QueryMeta};
 use crate::view;
 
 use super::super::allocations::requested_parts;
@@ -175,7 +175,7 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
     let with_diffs = req.flag("diffs")?;
     let diff_version: Option<u64> = req.number("diff_version")?;
-    let tag = req.text("diff_tag").to_owned();
+    let tag = req.parameter_or_empty("diff_tag").to_owned();
     let (meta, found) =
         blocking::query(app, &req, &[WatchKey::Job(NamespacedKey::new(&namespace, &SharedStr::from(id)))], |state| {
             let versions: Vec<Arc<Job>> = state.job_versions(&namespace, id).cloned().collect();
@@ -265,7 +265,7 @@ async fn find(
     req: &ApiRequest,
     id: &str,
     tables: &'static [Table],
-) -> Result<(Meta, Arc<State>, Arc<Job>), ApiError> {
+) -> Result<(QueryMeta, Arc<State>, Arc<Job>), ApiError> {
     req.require_get()?;
     let (meta, state) = blocking::wait_for_change(app, req, tables).await?;
     let job = state
@@ -281,7 +281,7 @@ pub async fn explain(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let namespace = req.namespace();
     let state = app.server()?.state();
     let Some(job) = state.job(&namespace, id) else { return Err(ApiError::not_found("job not found")) };
-    app.check_region(req.text("region"))?;
+    app.check_region(req.parameter_or_empty("region"))?;
     let explanations = nomadd_server::jobs::why(&state, job);
     response::json(
         &req,

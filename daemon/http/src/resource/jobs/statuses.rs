@@ -10,7 +10,7 @@ use nomadd_state::{NamespacedKey, State, Table};
 use serde_json::Value;
 
 use crate::app::App;
-use crate::authorize::Scope;
+use crate::authorize::NamespaceFilter;
 use crate::blocking;
 use crate::cache::{Cacheable, CachedBody};
 use crate::error::ApiError;
@@ -69,7 +69,7 @@ pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
 /// The parameters that select jobs.
 struct Selector {
     request: JobStatusesRequest,
-    scope: Scope,
+    namespace_filter: NamespaceFilter,
     paging: Paging,
 }
 
@@ -99,7 +99,7 @@ impl Cacheable for Page {
 impl Selector {
     fn from_request(req: &ApiRequest, request: JobStatusesRequest) -> Result<Self, ApiError> {
         // The most recently modified job comes first.
-        Ok(Self { request, scope: req.scope(), paging: Paging::from_request(req)?.reversed() })
+        Ok(Self { request, namespace_filter: req.namespace_filter(), paging: Paging::from_request(req)?.reversed() })
     }
 
     /// Computes the page for a state. `previous` is the same page for another state.
@@ -129,13 +129,15 @@ impl Selector {
 
     /// Returns the jobs of the page, and the token of the next one.
     fn select(&self, state: &State) -> Result<(Vec<NamespacedKey>, Option<String>), ApiError> {
-        let Self { request, scope, paging } = self;
+        let Self { request, namespace_filter, paging } = self;
         let mut found: Vec<&Arc<Job>> = if request.jobs.is_empty() {
-            state.jobs().filter(|job| scope.includes(&job.namespace)).collect()
+            state.jobs().filter(|job| namespace_filter.includes(&job.namespace)).collect()
         } else {
             request.jobs.iter().filter_map(|requested| state.job(&requested.namespace, &requested.id)).collect()
         };
-        found.retain(|job| (request.include_children || job.parent_id.is_empty()) && scope.may_read(&job.namespace));
+        found.retain(|job| {
+            (request.include_children || job.parent_id.is_empty()) && namespace_filter.may_read(&job.namespace)
+        });
         found.sort_unstable_by(|a, b| sort_key(a).cmp(&sort_key(b)));
         found.dedup_by(|a, b| Arc::ptr_eq(a, b));
         paging.page(

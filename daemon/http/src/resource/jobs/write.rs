@@ -162,7 +162,7 @@ pub async fn dispatch_payload(app: &App, mut req: ApiRequest, id: &str) -> ApiRe
 }
 
 async fn dispatch_job(app: &App, req: &ApiRequest, request: JobDispatchRequest) -> ApiResult {
-    let (caller, token) = (app.caller(req)?, req.text("idempotency_token"));
+    let (caller, token) = (app.caller(req)?, req.parameter_or_empty("idempotency_token"));
     let (index, result) = jobs::dispatch(app.server()?, &caller, &req.namespace(), request, token).await?;
     response::for_write_with_index(req, index, &result)
 }

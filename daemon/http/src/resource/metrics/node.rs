@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nomadd_client::Client;
 use nomadd_model::{AllocatedTaskResources, ClientStatus, HostStats, Node, ResourceUsage};
-use nomadd_state::{Capacity, ResourceFootprint};
+use nomadd_state::{Capacity, ComparableResources};
 use tokio::time::Instant;
 
 use super::gauges;
@@ -24,9 +24,9 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
     }
     let deadline = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
-    let mut allocated = ResourceFootprint::default();
-    for assigned in client.assignments() {
-        let allocation = &assigned.allocation;
+    let mut allocated = ComparableResources::default();
+    for local_allocation in client.assignments() {
+        let allocation = &local_allocation.allocation;
         let Ok(status) = client.allocation_status(allocation.id) else { continue };
         match status {
             ClientStatus::Pending => pending += 1,
@@ -38,7 +38,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
             continue;
         }
         let resources = &allocation.allocated_resources;
-        let footprint = ResourceFootprint::from_resources(resources);
+        let footprint = ComparableResources::from_resources(resources);
         allocated.cpu_shares += footprint.cpu_shares;
         allocated.memory_mb += footprint.memory_mb;
         allocated.memory_max_mb += footprint.memory_max_mb;
@@ -89,7 +89,7 @@ fn with_label(labels: &Labels, name: &'static str, value: &str) -> Labels {
     Arc::new(labels.iter().cloned().chain([(name, value.into())]).collect())
 }
 
-fn resource_gauges(capacity: &Capacity, allocated: &ResourceFootprint, labels: &Labels) -> [Gauge; 7] {
+fn resource_gauges(capacity: &Capacity, allocated: &ComparableResources, labels: &Labels) -> [Gauge; 7] {
     gauges(
         labels,
         [
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn allocated_resources_are_subtracted_from_unallocated() {
         let capacity = Capacity { cpu_shares: 1000, memory_mb: 512, ..Capacity::default() };
-        let allocated = ResourceFootprint { cpu_shares: 100, memory_mb: 128, ..ResourceFootprint::default() };
+        let allocated = ComparableResources { cpu_shares: 100, memory_mb: 128, ..ComparableResources::default() };
         let samples = resource_gauges(&capacity, &allocated, &Labels::default());
         assert_eq!(only_gauge(&samples, "nomad.client.allocated.cpu"), Some((100.0, "")));
         assert_eq!(only_gauge(&samples, "nomad.client.unallocated.memory"), Some((384.0, "")));

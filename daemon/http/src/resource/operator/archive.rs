@@ -45,7 +45,7 @@ impl Write for Writer {
 
 /// Creates a temporary file, and returns a handle for reading and a writer that fills it.
 pub async fn create_temp_file(app: &App) -> Result<(File, Writer), ApiError> {
-    let created = app.runtime.pool.run(|| {
+    let created = app.runtime.blocking_pool.run(|| {
         let file = tempfile::tempfile()?;
         Ok::<_, std::io::Error>((file.try_clone()?, Writer(Arc::new(Mutex::new((file, Sha256::new()))))))
     });
@@ -90,7 +90,7 @@ pub async fn receive(app: &App, req: &mut ApiRequest) -> Result<File, ApiError> 
             return Err(ApiError::bad_request(format!("the snapshot has more than {MAX_SNAPSHOT_BYTES} bytes")));
         }
         let mut sink = writer.clone();
-        let written = app.runtime.pool.run(move || sink.write_all(&data));
+        let written = app.runtime.blocking_pool.run(move || sink.write_all(&data));
         written.await.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
     }
     writer.flush().map_err(ApiError::internal)?;

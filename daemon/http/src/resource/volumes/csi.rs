@@ -21,7 +21,7 @@ const TABLES: &[Table] = &[Table::CsiVolumes, Table::Nodes, Table::Jobs];
 pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "csi-volumes", TABLES, |state| {
-        let (plugins, node) = (state.csi_plugins(), req.text("node_id"));
+        let (plugins, node) = (state.csi_plugins(), req.parameter_or_empty("node_id"));
         let matching = state.csi_volumes().filter(|stored| {
             is_listed(&req, &stored.volume.namespace, &stored.volume.id)
                 && matches_parameter(&req, "plugin_id", &stored.volume.plugin_id)
@@ -96,7 +96,7 @@ pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn detach(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     require_delete(&req)?;
     require_plugin(&req)?;
-    let node: NodeId = match req.text("node") {
+    let node: NodeId = match req.parameter_or_empty("node") {
         "" => return Err(ApiError::bad_request("detach requires node ID")),
         node => ids::parse(node, "node")?,
     };
@@ -109,8 +109,11 @@ pub async fn detach(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn list_external(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     require_plugin(&req)?;
-    let (plugin, per_page, next_token) =
-        (req.text("plugin_id"), req.number("per_page")?.unwrap_or(0), req.text("next_token"));
+    let (plugin, per_page, next_token) = (
+        req.parameter_or_empty("plugin_id"),
+        req.number("per_page")?.unwrap_or(0),
+        req.parameter_or_empty("next_token"),
+    );
     let volumes =
         snapshot_endpoint::list_external(app.server()?, &app.caller(&req)?, plugin, per_page, next_token).await?;
     plugin_response(app, &req, &volumes)
@@ -128,9 +131,9 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
         let created = snapshot_endpoint::create(server, &caller, &req.namespace(), snapshots).await?;
         return response::for_write_with_meta(&req, server.state().index(), &created);
     }
-    let plugin = req.text("plugin_id");
+    let plugin = req.parameter_or_empty("plugin_id");
     if req.method == Method::DELETE {
-        let (id, plugin_id) = (req.text("snapshot_id").to_owned(), plugin.to_owned());
+        let (id, plugin_id) = (req.parameter_or_empty("snapshot_id").to_owned(), plugin.to_owned());
         snapshot_endpoint::delete(server, &caller, CSISnapshot { id, plugin_id, secrets, ..Default::default() })
             .await?;
         return Ok(index_response(server.state().index()));
@@ -138,7 +141,8 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let per_page = req.number("per_page")?.unwrap_or(0);
     let snapshot_list =
-        snapshot_endpoint::list(server, &caller, plugin, secrets, per_page, req.text("next_token")).await?;
+        snapshot_endpoint::list(server, &caller, plugin, secrets, per_page, req.parameter_or_empty("next_token"))
+            .await?;
     plugin_response(app, &req, &snapshot_list)
 }
 
@@ -146,7 +150,7 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
 /// state is not the source.
 fn plugin_response(app: &App, req: &ApiRequest, body: &impl serde::Serialize) -> ApiResult {
     let server = app.server()?;
-    response::for_read(req, &response::Meta::new(server, req, server.state().index()), body)
+    response::for_read(req, &response::QueryMeta::new(server, req, server.state().index()), body)
 }
 
 /// The volumes of a request, each with its namespace and with the secrets of the header.

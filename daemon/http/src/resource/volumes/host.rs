@@ -15,7 +15,7 @@ use crate::page::Paging;
 use crate::request::ApiRequest;
 use crate::resource::parse_namespaced_token;
 use crate::response::{self, ApiResult};
-use crate::route::AnyOf;
+use crate::route::AnyOfCapabilities;
 
 /// A volume's state is computed from its node.
 const TABLES: &[Table] = &[Table::HostVolumes, Table::Nodes];
@@ -112,7 +112,7 @@ pub async fn delete_claim(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     response::for_write_with_index(&req, index, &json!({}))
 }
 
-async fn read_volume_body(req: &mut ApiRequest, capabilities: AnyOf) -> Result<HostVolume, ApiError> {
+async fn read_volume_body(req: &mut ApiRequest, capabilities: AnyOfCapabilities) -> Result<HostVolume, ApiError> {
     req.require_put()?;
     let request: HostVolumeRequest = req.json().await?;
     let mut volume = request.volume.ok_or_else(|| ApiError::bad_request("missing volume definition"))?;

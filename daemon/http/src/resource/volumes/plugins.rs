@@ -22,7 +22,8 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         Some(_) => return Err(ApiError::not_found("resource not found")),
     }
     blocking::list(app, &req, "plugins", TABLES, |state| {
-        let stubs = state.csi_plugin_stubs().into_iter().filter(|stub| stub.id.starts_with(req.text("prefix")));
+        let stubs =
+            state.csi_plugin_stubs().into_iter().filter(|stub| stub.id.starts_with(req.parameter_or_empty("prefix")));
         blocking::serialize_page(&req, (stubs.collect(), None))
     })
     .await

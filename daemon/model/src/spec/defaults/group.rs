@@ -9,7 +9,7 @@ use crate::spec::{
 use crate::value::Duration;
 
 impl TaskGroup {
-    pub(super) fn fill_defaults(&mut self, job: &Job, kind: JobType) {
+    pub(super) fn fill_defaults(&mut self, job: &Job, job_type: JobType) {
         set_default(&mut self.name, String::new());
         let scaling_min = self.scaling.as_ref().and_then(|scaling| scaling.min);
         set_default(&mut self.count, scaling_min.unwrap_or(1));
@@ -42,11 +42,11 @@ impl TaskGroup {
             }
             self.reschedule_policy = Some(reschedule);
         }
-        if self.reschedule_policy.is_none() && !kind.is_system() {
+        if self.reschedule_policy.is_none() && !job_type.is_system() {
             self.reschedule_policy = Some(ReschedulePolicy::default());
         }
         if let Some(reschedule) = &mut self.reschedule_policy {
-            reschedule.fill_defaults(kind);
+            reschedule.fill_defaults(job_type);
         }
         if let Some(job_level) = &job.migrate {
             let mut migrate = job_level.clone();
@@ -55,13 +55,13 @@ impl TaskGroup {
             }
             self.migrate = Some(migrate);
         }
-        if self.migrate.is_none() && kind == JobType::Service {
+        if self.migrate.is_none() && job_type == JobType::Service {
             self.migrate = Some(MigrateStrategy::default());
         }
         if let Some(migrate) = &mut self.migrate {
             migrate.fill_defaults();
         }
-        self.restart_policy.get_or_insert_default().fill_defaults(kind);
+        self.restart_policy.get_or_insert_default().fill_defaults(job_type);
         if let Some(disconnect) = &mut self.disconnect {
             disconnect.fill_defaults();
         }
@@ -84,8 +84,8 @@ impl TaskGroup {
 }
 
 impl RestartPolicy {
-    fn fill_defaults(&mut self, kind: JobType) {
-        let (attempts, interval) = if kind.is_batch() { (3, 24 * 3600) } else { (2, 30 * 60) };
+    fn fill_defaults(&mut self, job_type: JobType) {
+        let (attempts, interval) = if job_type.is_batch() { (3, 24 * 3600) } else { (2, 30 * 60) };
         set_default(&mut self.interval, Duration::from_secs(interval));
         set_default(&mut self.attempts, attempts);
         set_default(&mut self.delay, Duration::from_secs(15));
@@ -105,8 +105,8 @@ impl RestartPolicy {
 }
 
 impl ReschedulePolicy {
-    fn fill_defaults(&mut self, kind: JobType) {
-        let (attempts, interval, delay, function, max_delay, unlimited) = match kind {
+    fn fill_defaults(&mut self, job_type: JobType) {
+        let (attempts, interval, delay, function, max_delay, unlimited) = match job_type {
             JobType::Service => (0, 0, 30, "exponential", 3600, true),
             JobType::Batch => (1, 24 * 3600, 5, "constant", 0, false),
             // Servers reject this block for system jobs. Nomad's API client fills in zeros.

@@ -10,7 +10,7 @@ use nomadd_taskconfig::artifact::{Checksum, Format, Getter, HashValue, Mode, Sou
 use rustix::process::Signal;
 
 use super::transfer::{self, Transfer};
-use super::{RESULT, disk_failure, extract, git, http, s3, sandbox};
+use super::{RESULT_NAME, disk_failure, extract, git, http, s3, sandbox};
 use crate::process::{self, Failure};
 
 /// The file that a single-file download is saved to.
@@ -24,7 +24,7 @@ pub enum DownloadKind {
     /// [`DOWNLOAD_FILE`].
     File,
     /// [`EXTRACT_DIR`].
-    Tree,
+    Directory,
 }
 
 /// Reads the request from standard input, and reports on standard output.
@@ -70,20 +70,20 @@ fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
     if let Some(format) = source.format {
         sandbox::restrict_for_extraction(config)?;
         extract::extract(format, config)?;
-        kind = if matches!(format, Format::Single(_)) { DownloadKind::File } else { DownloadKind::Tree };
+        kind = if matches!(format, Format::CompressedFile(_)) { DownloadKind::File } else { DownloadKind::Directory };
     }
     move_to_result(source, kind)
 }
 
 async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKind, Failure> {
     if source.getter == Getter::Git {
-        return git::clone(request, source).await.map(|()| DownloadKind::Tree);
+        return git::clone(request, source).await.map(|()| DownloadKind::Directory);
     }
     let client = http::build_client(request.artifact.insecure)?;
     let expected = match &source.checksum {
         None => None,
         Some(Checksum::Sum(sum)) => Some(sum.clone()),
-        Some(Checksum::List(url)) => {
+        Some(Checksum::FileUrl(url)) => {
             let list = http::fetch_checksum_file(&client, url, request, source).await?;
             let missing = || Failure::recoverable(format!("its checksum file has no entry for {:?}", source.basename));
             Some(HashValue::find_in_list(&list, &source.basename).ok_or_else(missing)?)
@@ -98,7 +98,7 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKin
     Ok(kind)
 }
 
-/// Moves the fetched content to [`RESULT`], applying the artifact's `mode` (file, dir or any) and the source's
+/// Moves the fetched content to [`RESULT_NAME`], applying the artifact's `mode` (file, dir or any) and the source's
 /// subdirectory.
 fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
     let disk_error = |error| disk_failure(&error);
@@ -131,14 +131,16 @@ fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
         };
     }
     if source.mode == Mode::File || is_directory(&path) {
-        return rename_or_copy(&path, Path::new(RESULT)).map_err(disk_error);
+        return rename_or_copy(&path, Path::new(RESULT_NAME)).map_err(disk_error);
     }
-    let entry_name = path.file_name().filter(|_| kind == DownloadKind::Tree).map(|name| name.to_string_lossy());
+    let entry_name = path.file_name().filter(|_| kind == DownloadKind::Directory).map(|name| name.to_string_lossy());
     let name = source.filename.as_deref().or(entry_name.as_deref()).unwrap_or(source.file_name());
     if matches!(name, "" | "." | "..") || name.contains('/') {
         return Err(Failure::unrecoverable("the URL does not end in a file name; set the option filename"));
     }
-    fs::create_dir(RESULT).and_then(|()| rename_or_copy(&path, &Path::new(RESULT).join(name))).map_err(disk_error)
+    fs::create_dir(RESULT_NAME)
+        .and_then(|()| rename_or_copy(&path, &Path::new(RESULT_NAME).join(name)))
+        .map_err(disk_error)
 }
 
 /// Renames, or copies where the first version of Landlock forbids moving between directories.

@@ -31,10 +31,15 @@ pub fn extract(format: Format, config: &ArtifactConfig) -> Result<(), Failure> {
     let disk_error = |error| disk_failure(&error);
     let input = BufReader::with_capacity(256 << 10, File::open(DOWNLOAD_FILE).map_err(disk_error)?);
     fs::remove_file(DOWNLOAD_FILE).and_then(|()| fs::create_dir(EXTRACT_DIR)).map_err(disk_error)?;
-    let mut extractor =
-        Extractor { config, space: transfer::space_monitor()?, bytes: 0, entries: 0, buffer: vec![0; 256 << 10] };
+    let mut extractor = Extractor {
+        config,
+        free_space_monitor: transfer::space_monitor()?,
+        written_bytes: 0,
+        entry_count: 0,
+        buffer: vec![0; 256 << 10],
+    };
     match format {
-        Format::Single(compression) => {
+        Format::CompressedFile(compression) => {
             extractor.write_file(Path::new(DOWNLOAD_FILE), decompress(input, Some(compression)), 0o644, None)
         }
         Format::Tar(compression) => extractor.extract_tar(decompress(input, compression)),
@@ -81,9 +86,9 @@ fn to_system_time(seconds: i64) -> Option<SystemTime> {
 
 struct Extractor<'a> {
     config: &'a ArtifactConfig,
-    space: SpaceMonitor,
-    bytes: u64,
-    entries: u64,
+    free_space_monitor: SpaceMonitor,
+    written_bytes: u64,
+    entry_count: u64,
     buffer: Vec<u8>,
 }
 
@@ -191,9 +196,9 @@ impl Extractor<'_> {
     }
 
     fn count_entry(&mut self) -> Result<(), Failure> {
-        self.entries += 1;
-        check_file_count(self.entries, self.config.decompression_file_count_limit)?;
-        self.space.record_write(space::BYTES_PER_ENTRY).map_err(|error| disk_failure(&error))
+        self.entry_count += 1;
+        check_file_count(self.entry_count, self.config.decompression_file_count_limit)?;
+        self.free_space_monitor.record_write(space::BYTES_PER_ENTRY).map_err(|error| disk_failure(&error))
     }
 
     /// Writes a file, counting the actual bytes instead of the size in the header.
@@ -207,10 +212,10 @@ impl Extractor<'_> {
         let disk_error = |error| disk_failure(&error);
         let mut file = File::create_new(path).map_err(disk_error)?;
         while let read @ 1.. = content.read(&mut self.buffer).map_err(unpack_failure)? {
-            self.bytes += read as u64;
-            transfer::check_size(self.bytes, self.config.decompression_size_limit, "decompression_size_limit")?;
+            self.written_bytes += read as u64;
+            transfer::check_size(self.written_bytes, self.config.decompression_size_limit, "decompression_size_limit")?;
             file.write_all(&self.buffer[..read])
-                .and_then(|()| self.space.record_write(read as u64))
+                .and_then(|()| self.free_space_monitor.record_write(read as u64))
                 .map_err(disk_error)?;
         }
         file.set_permissions(Permissions::from_mode(mode & 0o777 | 0o400)).map_err(disk_error)?;

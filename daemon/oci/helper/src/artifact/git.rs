@@ -56,12 +56,12 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
         }
         Ok(())
     };
-    let (mut space, mut reporter) = (transfer::space_monitor()?, ProgressReporter::new());
+    let (mut free_space_monitor, mut reporter) = (transfer::space_monitor()?, ProgressReporter::new());
     let mut check_size = || {
-        let bytes = size_of_tree();
+        let bytes = size_of_clone();
         reporter.update(ArtifactProgress { bytes, total: None });
         transfer::check_size(bytes, request.config.decompression_size_limit, "decompression_size_limit")?;
-        space.check().map_err(|error| disk_failure(&error))
+        free_space_monitor.check().map_err(|error| disk_failure(&error))
     };
     let mut cloning = std::pin::pin!(cloning);
     loop {
@@ -95,8 +95,8 @@ fn url_and_environment(request: &ArtifactRequest, source: &Source) -> Result<(St
         url.set_username("").unwrap_or_default();
     }
     url.set_password(None).unwrap_or_default();
-    let fixed = [("GIT_ALLOW_PROTOCOL", "http:https:ssh:git"), ("GIT_TERMINAL_PROMPT", "0"), ("LC_ALL", "C")];
-    let mut environment: Vec<_> = fixed.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let fixed_variables = [("GIT_ALLOW_PROTOCOL", "http:https:ssh:git"), ("GIT_TERMINAL_PROMPT", "0"), ("LC_ALL", "C")];
+    let mut environment: Vec<_> = fixed_variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     environment.push(("GIT_CONFIG_COUNT".to_owned(), settings.len().to_string()));
     for (index, (key, value)) in settings.into_iter().enumerate() {
         environment.extend([(format!("GIT_CONFIG_KEY_{index}"), key), (format!("GIT_CONFIG_VALUE_{index}"), value)]);
@@ -121,7 +121,7 @@ fn write_ssh_key(encoded: &str) -> Result<(), Failure> {
     file.and_then(|mut file| file.write_all(&key)).map_err(|error| disk_failure(&error))
 }
 
-fn size_of_tree() -> u64 {
+fn size_of_clone() -> u64 {
     let (mut bytes, mut pending) = (0_u64, vec![PathBuf::from(EXTRACT_DIR)]);
     while let Some(path) = pending.pop() {
         bytes = bytes.saturating_add(path.symlink_metadata().map_or(0, |metadata| metadata.len()));

@@ -85,10 +85,10 @@ async fn get(client: &Client, mut url: Url, source_url: &Url, headers: &HeaderMa
     let read_netrc = |home| crate::credentials::read_optional(&Path::new(&home).join(".netrc"));
     let netrc = std::env::var_os("HOME").map(read_netrc).unwrap_or_default();
     for _ in 0..=MAX_REDIRECTS {
-        let is_upgrade = url.scheme() == "https"
+        let is_https_upgrade = url.scheme() == "https"
             && url.host() == source_url.host()
             && (url.port(), source_url.port()) == (None, None);
-        let is_source_origin = url.origin() == source_url.origin() || is_upgrade;
+        let is_source_origin = url.origin() == source_url.origin() || is_https_upgrade;
         let allowed_headers =
             headers.iter().filter(|(name, _)| is_source_origin || [ACCEPT, USER_AGENT].contains(name));
         let allowed_headers: HeaderMap = allowed_headers.map(|(name, value)| (name.clone(), value.clone())).collect();

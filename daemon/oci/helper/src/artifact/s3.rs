@@ -37,19 +37,20 @@ pub async fn fetch(
         headers: http::headers(request)?,
     };
     let version = source.options.get("version");
-    let is_object =
+    let must_be_single_object =
         source.format.is_some() || source.checksum.is_some() || source.mode == Mode::File || version.is_some();
     let mut object_failure = None;
     // Request the object first, because many access keys may read but not list.
-    if is_object || (source.mode == Mode::Any && !key.is_empty() && !key.ends_with('/')) {
+    if must_be_single_object || (source.mode == Mode::Any && !key.is_empty() && !key.ends_with('/')) {
         let response = bucket.get(&key, version.map(|version| ("versionId", version.as_str()))).await?;
         if response.status().is_success() {
             transfer.set_total_size(response.content_length())?;
             return transfer.save(response, Path::new(DOWNLOAD_FILE)).await.map(|()| DownloadKind::File);
         }
-        let is_final = is_object || ![StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&response.status());
+        let skip_listing =
+            must_be_single_object || ![StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&response.status());
         let failure = bucket.response_failure(response).await;
-        if is_final {
+        if skip_listing {
             return Err(failure);
         }
         object_failure = Some(failure);
@@ -67,7 +68,7 @@ pub async fn fetch(
         std::fs::create_dir_all(path.parent().unwrap_or(&path)).map_err(|error| disk_failure(&error))?;
         transfer.save(bucket.get_or_fail(key, None).await?, &path).await?;
     }
-    Ok(DownloadKind::Tree)
+    Ok(DownloadKind::Directory)
 }
 
 /// The location of a bucket.

@@ -26,9 +26,9 @@ pub fn space_monitor() -> Result<SpaceMonitor, Failure> {
 }
 
 /// Fails if `bytes` exceeds a limit of the client. Zero means no limit.
-pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
+pub fn check_size(bytes: u64, limit: u64, config_key: &str) -> Result<(), Failure> {
     match limit > 0 && bytes > limit {
-        true => Err(Failure::recoverable(format!("it is larger than {limit} bytes (client.artifact.{key})"))),
+        true => Err(Failure::recoverable(format!("it is larger than {limit} bytes (client.artifact.{config_key})"))),
         false => Ok(()),
     }
 }

@@ -181,13 +181,17 @@ async fn verifies_checksums() {
         ("/SUMS", format!("{}  g\r\n{sum}  f\r\n", "0".repeat(64)).into_bytes()),
         ("/g", b"abc".to_vec()),
     ]);
-    let (sha256, list) = (format!("sha256:{}", sum.to_uppercase()), format!("file:{}", server.url("/SUMS")));
-    for checksum in
-        [&sha256, &sum, &list, "md5:900150983cd24fb0d6963f7d28e17f72", "sha1:a9993e364706816aba3e25717850c26c9cd0d89d"]
-    {
+    let (sha256, checksum_file) = (format!("sha256:{}", sum.to_uppercase()), format!("file:{}", server.url("/SUMS")));
+    for checksum in [
+        &sha256,
+        &sum,
+        &checksum_file,
+        "md5:900150983cd24fb0d6963f7d28e17f72",
+        "sha1:a9993e364706816aba3e25717850c26c9cd0d89d",
+    ] {
         allocation.fetch_ok(&server.url("/f"), "", &[("checksum", checksum)]).await;
     }
-    for checksum in [format!("sha512:{}", "0".repeat(128)), list] {
+    for checksum in [format!("sha512:{}", "0".repeat(128)), checksum_file] {
         allocation
             .assert_rejects(
                 &allocation.artifact(&server.url("/g"), "new", &[("checksum", &checksum)]),

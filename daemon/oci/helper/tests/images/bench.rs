@@ -42,9 +42,9 @@ async fn bench_a_large_image() {
     let baseline_seconds = started_at.elapsed().as_secs_f64();
     let started_at = Instant::now();
     fixture.pull(&name).await.unwrap();
-    let row = json!({
+    let benchmark_result = json!({
         "name": format!("image of {megabytes} MB from a local registry, pulled and unpacked; skopeo and umoci before it"),
         "unit": "s", "value": started_at.elapsed().as_secs_f64(), "goal": baseline_seconds,
     });
-    println!("\n{row}");
+    println!("\n{benchmark_result}");
 }

@@ -34,9 +34,9 @@ async fn assert_layer_rejected(layer: LayerBuilder, expected: &str) {
 }
 
 async fn assert_image_rejected(built_image: &BuiltImage, limits: Limits, expected: &str) {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let sentinel = SentinelFile::new(&fixture);
-    let mut options = PullOptions::new(fake.add_image("bad", built_image));
+    let mut options = PullOptions::new(fake_registry.add_image("bad", built_image));
     options.limits = Limits { min_free_bytes: 0, ..limits };
     let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains(expected), "{expected}: {reason}");
@@ -107,20 +107,20 @@ async fn layers_that_would_fill_the_host_are_rejected() {
     )
     .await;
     let empty = build_image(vec![gzip(&vec![0_u8; 1 << 20]); 1], GZIP_MEDIA_TYPE, json!({}));
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    fixture.pull(&fake.add_image("empty", &empty)).await.expect("an empty layer is valid");
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    fixture.pull(&fake_registry.add_image("empty", &empty)).await.expect("an empty layer is valid");
 }
 
 #[tokio::test]
 async fn copy_preserves_hard_links() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let mut layer = LayerBuilder::new().directory("a").file("a/large", &vec![7; 6 << 20]);
     for number in 0..200 {
         layer = layer.hard_link(&format!("a/l{number}"), "a/large");
     }
-    let manifest = fixture.pull(&fake.add_image("links", &single_layer_image(layer))).await.unwrap();
+    let manifest = fixture.pull(&fake_registry.add_image("links", &single_layer_image(layer))).await.unwrap();
     let image = fixture.image(&manifest);
-    let rootfs = rootfs::create(&fixture.store, "x", &image, fixture.puller.helper(), LayerMode::Copy).unwrap();
+    let rootfs = rootfs::create(&fixture.store, "x", &image, fixture.puller.image_helper(), LayerMode::Copy).unwrap();
     let link = fs::metadata(rootfs.path.join("a/l199")).unwrap();
     assert_eq!((link.nlink(), link.ino()), (201, fs::metadata(rootfs.path.join("a/large")).unwrap().ino()));
     rootfs::release(&fixture.store, "x").unwrap();
@@ -128,11 +128,11 @@ async fn copy_preserves_hard_links() {
 
 #[tokio::test]
 async fn content_that_does_not_match_its_digest_is_rejected() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let (valid_image, tampered_layer) =
         (single_layer_image(LayerBuilder::new().file("a", b"good")), LayerBuilder::new().file("a", b"evil").gzip());
-    let name = fake.add_image("swapped", &valid_image);
-    fake.set_response(&blob_path("swapped", &valid_image.layers[0]), Response::Bytes(tampered_layer));
+    let name = fake_registry.add_image("swapped", &valid_image);
+    fake_registry.set_response(&blob_path("swapped", &valid_image.layers[0]), Response::Bytes(tampered_layer));
     let mut options = PullOptions::new(&name);
     // A short blob counts as an interrupted download.
     options.idle_timeout = Duration::from_secs(3);
@@ -140,21 +140,23 @@ async fn content_that_does_not_match_its_digest_is_rejected() {
     assert!(message.contains("its content has the digest sha256:") || message.contains("bytes"), "{message}");
     fixture.assert_no_leftovers();
 
-    let name = fake.add_image("config", &valid_image);
-    fake.set_response(&blob_path("config", &valid_image.config), Response::Bytes(vec![b'{'; valid_image.config.len()]));
+    let name = fake_registry.add_image("config", &valid_image);
+    fake_registry
+        .set_response(&blob_path("config", &valid_image.config), Response::Bytes(vec![b'{'; valid_image.config.len()]));
     let message = error_message(fixture.pull(&name).await);
     assert!(message.contains("its configuration"), "{message}");
 
     let digest = nomadd_oci::Digest::compute(b"something else");
-    fake.set_response(&format!("/v2/config/manifests/{digest}"), Response::Bytes(valid_image.manifest.clone()));
-    let message = error_message(fixture.pull(&format!("{}/config@{digest}", fake.address)).await);
+    fake_registry
+        .set_response(&format!("/v2/config/manifests/{digest}"), Response::Bytes(valid_image.manifest.clone()));
+    let message = error_message(fixture.pull(&format!("{}/config@{digest}", fake_registry.address)).await);
     assert!(message.contains("does not match the digest"), "{message}");
     fixture.assert_no_leftovers();
 }
 
 #[tokio::test]
 async fn links_devices_and_odd_names_stay_in_the_layer() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let sentinel = SentinelFile::new(&fixture);
     let sentinel_path = sentinel.0.to_str().unwrap();
     let sentinel_dir = sentinel.0.parent().unwrap().to_str().unwrap();
@@ -169,9 +171,9 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
         .device("disk", 8, 0)
         .fifo("pipe")
         .file("two\nlines", b"x");
-    let manifest = fixture.pull(&fake.add_image("odd", &single_layer_image(layer))).await.unwrap();
+    let manifest = fixture.pull(&fake_registry.add_image("odd", &single_layer_image(layer))).await.unwrap();
     sentinel.assert_unchanged();
-    let layer_dir = fixture.image(&manifest).directories[0].clone();
+    let layer_dir = fixture.image(&manifest).layer_dirs[0].clone();
     assert_eq!(fs::read_to_string(layer_dir.join("direct")).unwrap(), "theirs");
     assert_eq!(fs::read_to_string(layer_dir.join(&sentinel_path[1..])).unwrap(), "theirs");
     assert!(layer_dir.join("two\nlines").is_file());
@@ -187,16 +189,16 @@ async fn rejects_an_oversized_image_config() {
         )
     };
     assert_image_rejected(&image_with_config_size(1 << 20), Limits::default(), "bytes is longer than 1 MB").await;
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let manifest = fixture.pull(&fake.add_image("long", &image_with_config_size(1_000_000))).await.unwrap();
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    let manifest = fixture.pull(&fake_registry.add_image("long", &image_with_config_size(1_000_000))).await.unwrap();
     assert_eq!(fixture.image(&manifest).config.user.len(), 1_000_000);
 }
 
 #[tokio::test]
 async fn an_endless_manifest_fails_only_the_pull() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    fake.set_response("/v2/endless/manifests/1", Response::Endless);
-    let reason = error_message(fixture.pull(&format!("{}/endless:1", fake.address)).await);
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    fake_registry.set_response("/v2/endless/manifests/1", Response::Endless);
+    let reason = error_message(fixture.pull(&format!("{}/endless:1", fake_registry.address)).await);
     assert!(reason.contains("longer than the limit of 1 MB"), "{reason}");
     fixture.assert_no_leftovers();
 }
@@ -204,28 +206,32 @@ async fn an_endless_manifest_fails_only_the_pull() {
 #[tokio::test]
 async fn a_full_disk_fails_a_pull_and_a_smaller_image_still_fits() {
     let (fixture, _mount_guard) = store_on_tmpfs(c"size=6m,mode=0755");
-    let fake = FakeRegistry::new();
-    let noise: Vec<u8> =
+    let fake_registry = FakeRegistry::new();
+    let pseudorandom_bytes: Vec<u8> =
         (0..24_u64 << 20).map(|index| (index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
-    let mut options =
-        PullOptions::new(fake.add_image("large", &single_layer_image(LayerBuilder::new().file("noise", &noise))));
+    let mut options = PullOptions::new(
+        fake_registry.add_image("large", &single_layer_image(LayerBuilder::new().file("noise", &pseudorandom_bytes))),
+    );
     options.idle_timeout = Duration::from_secs(60);
     let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains("the disk of the image store is full"), "{reason}");
     fixture.assert_no_leftovers();
-    fixture.pull(&fake.add_image("little", &single_layer_image(LayerBuilder::new().file("a", b"x")))).await.unwrap();
+    fixture
+        .pull(&fake_registry.add_image("little", &single_layer_image(LayerBuilder::new().file("a", b"x"))))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn pull_leaves_a_reserve_of_free_inodes() {
     let (fixture, _mount_guard) = store_on_tmpfs(c"size=64m,nr_inodes=2200,mode=0755");
-    let fake = FakeRegistry::new();
+    let fake_registry = FakeRegistry::new();
     let mut many_files = LayerBuilder::new();
     // The files fit, but would leave less than a tenth of the inodes free.
     for number in 0..2100 {
         many_files = many_files.file(&format!("f{number}"), b"");
     }
-    let mut options = PullOptions::new(fake.add_image("many", &single_layer_image(many_files)));
+    let mut options = PullOptions::new(fake_registry.add_image("many", &single_layer_image(many_files)));
     options.limits.min_free_bytes = 4 << 20;
     let reason = error_message(fixture.pull_with(options, |_| ()).await);
     assert!(reason.contains("or out of inodes"), "{reason}");

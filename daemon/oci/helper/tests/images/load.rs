@@ -33,7 +33,7 @@ fn assert_image_loaded(fixture: &TestStore, manifest: &Digest) {
         &fixture.store,
         "x",
         &image,
-        fixture.puller.helper(),
+        fixture.puller.image_helper(),
         nomadd_oci::rootfs::LayerMode::Overlay,
     );
     let files: Vec<String> = describe_tree(&rootfs.unwrap().path).into_keys().collect();
@@ -65,8 +65,8 @@ async fn loaded_image_cannot_take_another_images_tag_or_digest() {
     let manifest = fixture.load(&path, "redis:1").await.unwrap();
     let find = |name: &str| fixture.store.find(&Reference::parse(name).unwrap(), &Platform::host()).unwrap();
     assert_eq!(find("redis:1"), None, "a loaded image does not take the registry's tag");
-    let pinned = format!("redis@{manifest}");
-    assert_eq!(find(&pinned).map(|image| image.manifest), Some(manifest));
+    let by_digest = format!("redis@{manifest}");
+    assert_eq!(find(&by_digest).map(|image| image.manifest), Some(manifest));
     // A reference with a digest finds the stored image without reading the archive again.
     let tag_and_digest = format!("redis:1@{manifest}");
     assert_eq!(fixture.load(&path, &tag_and_digest).await.unwrap(), manifest);
@@ -124,8 +124,8 @@ async fn an_invalid_image_archive_is_rejected_and_leaves_nothing() {
         LayerBuilder::new().file("manifest.json", manifest).file("c", config.as_bytes()).file("l", layer).tar()
     };
     assert_rejected(&docker_archive(config(b"other"), &valid), "its content has the digest").await;
-    let evil = LayerBuilder::new().file("../a", b"x").tar();
-    assert_rejected(&docker_archive(config(&evil), &evil), "escapes the image").await;
+    let escaping_layer = LayerBuilder::new().file("../a", b"x").tar();
+    assert_rejected(&docker_archive(config(&escaping_layer), &escaping_layer), "escapes the image").await;
     assert!(Path::new(fixture.store.root()).is_dir());
 }
 
@@ -150,9 +150,9 @@ async fn unpacks_a_zstd_layer() {
     run("zstd", &["-q", "-o", zstd_path.to_str().unwrap(), tar_path.to_str().unwrap()]);
     let built_image =
         build_image(vec![fs::read(&zstd_path).unwrap()], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
-    let fake = crate::fake::FakeRegistry::new();
-    let manifest = fixture.pull(&fake.add_image("zstd", &built_image)).await.unwrap();
-    let file = fixture.image(&manifest).directories[0].join("a");
+    let fake_registry = crate::fake::FakeRegistry::new();
+    let manifest = fixture.pull(&fake_registry.add_image("zstd", &built_image)).await.unwrap();
+    let file = fixture.image(&manifest).layer_dirs[0].join("a");
     assert_eq!(fs::read(file).unwrap(), b"zstandard ".repeat(100_000));
     drop(single_layer_image(LayerBuilder::new()));
 }

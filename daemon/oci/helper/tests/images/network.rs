@@ -21,59 +21,59 @@ fn large_image() -> BuiltImage {
 
 #[tokio::test]
 async fn concurrent_pulls_fetch_a_shared_layer_once() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let shared_layer = LayerBuilder::new().file("shared", &[7; 100_000]).gzip();
     let two_layer_image = |name: &str| {
         build_image(vec![shared_layer.clone(), LayerBuilder::new().file(name, b"x").gzip()], GZIP_MEDIA_TYPE, json!({}))
     };
     let (image_a, image_b) = (two_layer_image("one"), two_layer_image("other"));
-    let (first, second) = (fake.add_image("a", &image_a), fake.add_image("a", &image_b));
+    let (first, second) = (fake_registry.add_image("a", &image_a), fake_registry.add_image("a", &image_b));
     // The second image takes over the tag. Both remain available by digest.
     let digests = [&image_a, &image_b].map(|built_image| Digest::compute(&built_image.manifest));
-    let names = digests.map(|digest| format!("{}/a@{digest}", fake.address));
+    let names = digests.map(|digest| format!("{}/a@{digest}", fake_registry.address));
     let pulls = [&names[0], &names[1], &names[0], &first, &second];
     let results = futures_util::future::join_all(pulls.map(|name| fixture.pull(name))).await;
     for pulled in results {
         fixture.image(&pulled.unwrap());
     }
-    assert_eq!(fake.request_count(&blob_path("a", &shared_layer)), 1);
+    assert_eq!(fake_registry.request_count(&blob_path("a", &shared_layer)), 1);
 }
 
 #[tokio::test]
 async fn an_interrupted_download_resumes_at_its_offset() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let built_image = large_image();
-    let name = fake.add_image("large", &built_image);
+    let name = fake_registry.add_image("large", &built_image);
     let path = blob_path("large", &built_image.layers[0]);
-    fake.set_response(
+    fake_registry.set_response(
         &path,
         Response::Disconnecting { bytes: built_image.layers[0].clone(), after_bytes: 100_000, times: 1 },
     );
     fixture.pull(&name).await.unwrap();
-    assert_eq!(fake.request_count(&path), 2);
+    assert_eq!(fake_registry.request_count(&path), 2);
     assert!(
-        fake.headers().iter().any(|header| header.eq_ignore_ascii_case("range: bytes=100000-")),
+        fake_registry.headers().iter().any(|header| header.eq_ignore_ascii_case("range: bytes=100000-")),
         "{:?}",
-        fake.headers()
+        fake_registry.headers()
     );
 }
 
 #[tokio::test]
 async fn a_pull_from_a_registry_that_hangs_or_keeps_disconnecting_fails() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let built_image = large_image();
     let pull = |name: String| {
         let mut options = PullOptions::new(name);
         options.idle_timeout = Duration::from_secs(3);
         fixture.pull_with(options, |_| ())
     };
-    let name = fake.add_image("hanging", &built_image);
-    fake.set_response("/v2/hanging/manifests/1", Response::Hanging(100));
+    let name = fake_registry.add_image("hanging", &built_image);
+    fake_registry.set_response("/v2/hanging/manifests/1", Response::Hanging(100));
     let message = error_message(pull(name).await);
     assert!(message.contains("does not respond"), "{message}");
-    let name = fake.add_image("dropping", &built_image);
+    let name = fake_registry.add_image("dropping", &built_image);
     let broken = Response::Disconnecting { bytes: built_image.layers[0].clone(), after_bytes: 0, times: usize::MAX };
-    fake.set_response(&blob_path("dropping", &built_image.layers[0]), broken);
+    fake_registry.set_response(&blob_path("dropping", &built_image.layers[0]), broken);
     let message = error_message(pull(name).await);
     assert!(message.contains("its layer sha256:"), "{message}");
     fixture.assert_no_leftovers();
@@ -83,25 +83,27 @@ async fn a_pull_from_a_registry_that_hangs_or_keeps_disconnecting_fails() {
 
 #[tokio::test]
 async fn redirects_are_followed_without_credentials_and_loops_fail() {
-    let (fixture, fake, redirect_target) = (TestStore::new(), FakeRegistry::new(), FakeRegistry::new());
+    let (fixture, fake_registry, redirect_target) = (TestStore::new(), FakeRegistry::new(), FakeRegistry::new());
     let built_image = large_image();
-    let name = fake.add_image("there", &built_image);
+    let name = fake_registry.add_image("there", &built_image);
     for bytes in [&built_image.layers[0], &built_image.config] {
         redirect_target.set_response("/blob", Response::Bytes(bytes.clone()));
         let path = format!("/blob/{}", Digest::compute(bytes));
         redirect_target.set_response(&path, Response::Bytes(bytes.clone()));
         // A different host name for the same address counts as a different host.
         let location = format!("http://localhost:{}{path}", redirect_target.address.port());
-        fake.set_response(&blob_path("there", bytes), Response::Redirect(location));
+        fake_registry.set_response(&blob_path("there", bytes), Response::Redirect(location));
     }
     let header = "authorization: Basic bWU6aHVudGVyMg==".to_owned();
     let challenge = "Basic realm=\"x\"".to_owned();
-    fake.set_response("/v2/", Response::RequiresAuth { header, challenge, bytes: Vec::new() });
+    fake_registry.set_response("/v2/", Response::RequiresAuth { header, challenge, bytes: Vec::new() });
     let mut options = PullOptions::new(&name);
     options.credentials =
         Credentials { task_auth: Some(("me".into(), Secret("hunter2".into()))), ..Credentials::default() };
     fixture.pull_with(options, |_| ()).await.unwrap();
-    assert!(fake.headers().iter().any(|header| header.to_ascii_lowercase().starts_with("authorization: basic")));
+    assert!(
+        fake_registry.headers().iter().any(|header| header.to_ascii_lowercase().starts_with("authorization: basic"))
+    );
     assert!(redirect_target.request_count(&format!("/blob/{}", Digest::compute(&built_image.layers[0]))) > 0);
     let redirected_headers = redirect_target.headers();
     assert!(
@@ -110,20 +112,20 @@ async fn redirects_are_followed_without_credentials_and_loops_fail() {
     );
 
     let fixture = TestStore::new();
-    let name = fake.add_image("circle", &built_image);
-    fake.set_response("/v2/", Response::Bytes(b"{}".to_vec()));
-    fake.set_response("/v2/circle/manifests/1", Response::Redirect("/v2/circle/manifests/1".into()));
+    let name = fake_registry.add_image("circle", &built_image);
+    fake_registry.set_response("/v2/", Response::Bytes(b"{}".to_vec()));
+    fake_registry.set_response("/v2/circle/manifests/1", Response::Redirect("/v2/circle/manifests/1".into()));
     let message = error_message(fixture.pull(&name).await);
     assert!(message.contains("redirects too often"), "{message}");
 }
 
 #[tokio::test]
 async fn a_private_image_needs_the_password_which_errors_never_quote() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let built_image = single_layer_image(LayerBuilder::new().file("a", b"x"));
-    let name = fake.add_image("private", &built_image);
-    let challenge = format!("Bearer realm=\"http://{}/token\",service=\"r\"", fake.address);
-    fake.set_response(
+    let name = fake_registry.add_image("private", &built_image);
+    let challenge = format!("Bearer realm=\"http://{}/token\",service=\"r\"", fake_registry.address);
+    fake_registry.set_response(
         "/token?scope=repository%3Aprivate%3Apull&service=r",
         Response::RequiresAuth {
             header: "authorization: Basic bWU6aHVudGVyMg==".into(),
@@ -136,10 +138,10 @@ async fn a_private_image_needs_the_password_which_errors_never_quote() {
         challenge: challenge.clone(),
         bytes,
     };
-    fake.set_response("/v2/", require_token(b"{}".to_vec()));
-    fake.set_response("/v2/private/manifests/1", require_token(built_image.manifest.clone()));
+    fake_registry.set_response("/v2/", require_token(b"{}".to_vec()));
+    fake_registry.set_response("/v2/private/manifests/1", require_token(built_image.manifest.clone()));
     for bytes in [&built_image.layers[0], &built_image.config] {
-        fake.set_response(&blob_path("private", bytes), require_token(bytes.clone()));
+        fake_registry.set_response(&blob_path("private", bytes), require_token(bytes.clone()));
     }
     let pull = |password: Option<&str>| {
         let mut options = PullOptions::new(&name);
@@ -159,14 +161,15 @@ async fn a_private_image_needs_the_password_which_errors_never_quote() {
 
 #[tokio::test]
 async fn a_token_service_outage_is_recoverable() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let challenge = format!("Bearer realm=\"http://{}/token\",service=\"r\"", fake.address);
-    fake.set_response(
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    let challenge = format!("Bearer realm=\"http://{}/token\",service=\"r\"", fake_registry.address);
+    fake_registry.set_response(
         "/v2/",
         Response::RequiresAuth { header: "authorization: Bearer abc".into(), challenge, bytes: Vec::new() },
     );
-    fake.set_response("/token?scope=repository%3Aprivate%3Apull&service=r", Response::Status(503, "busy"));
-    let error = fixture.pull(&format!("{}/private:1", fake.address)).await.expect_err("the token service is down");
+    fake_registry.set_response("/token?scope=repository%3Aprivate%3Apull&service=r", Response::Status(503, "busy"));
+    let error =
+        fixture.pull(&format!("{}/private:1", fake_registry.address)).await.expect_err("the token service is down");
     assert_eq!(error.recoverability(), Recoverability::Recoverable, "{error}");
     assert!(error.to_string().contains("token service is down"), "{error}");
 }
@@ -193,18 +196,24 @@ async fn credentials_come_from_a_credential_helper() {
     let fixture = TestStore::with_helper(tempfile::tempdir().unwrap(), &store, helper);
     // The credential helper from the Docker plugin's configuration is the fallback when the file has no entry.
     for (helper_in_file, helper) in [(None, Some("safe")), (Some("safe"), None), (Some("empty"), Some("safe"))] {
-        let fake = FakeRegistry::new();
-        let registry = fake.address.to_string();
+        let fake_registry = FakeRegistry::new();
+        let registry = fake_registry.address.to_string();
         fs::write(&config, json!({"credHelpers": {registry.as_str(): helper_in_file}}).to_string()).unwrap();
         let header = "authorization: Basic bWU6aHVudGVyMg==".to_owned();
         let challenge = "Basic realm=\"x\"".to_owned();
-        fake.set_response("/v2/", Response::RequiresAuth { header: header.clone(), challenge, bytes: Vec::new() });
-        let mut options =
-            PullOptions::new(fake.add_image("private", &single_layer_image(LayerBuilder::new().file("a", b"x"))));
+        fake_registry
+            .set_response("/v2/", Response::RequiresAuth { header: header.clone(), challenge, bytes: Vec::new() });
+        let mut options = PullOptions::new(
+            fake_registry.add_image("private", &single_layer_image(LayerBuilder::new().file("a", b"x"))),
+        );
         let (file, helper) = (helper_in_file.map(|_| config.clone()), helper.map(str::to_owned));
         options.credentials = Credentials { file, helper, ..Credentials::default() };
         fixture.pull_with(options, |_| ()).await.unwrap();
-        assert!(fake.headers().iter().any(|sent| sent.eq_ignore_ascii_case(&header)), "{:?}", fake.headers());
+        assert!(
+            fake_registry.headers().iter().any(|sent| sent.eq_ignore_ascii_case(&header)),
+            "{:?}",
+            fake_registry.headers()
+        );
         assert_eq!(fs::read_to_string(&request_file).unwrap(), registry);
         assert_eq!(fs::read_to_string(&oom_score_file).unwrap(), "1000\n", "the OOM killer picks pulls before tasks");
     }
@@ -212,7 +221,7 @@ async fn credentials_come_from_a_credential_helper() {
 
 #[tokio::test]
 async fn pulls_the_host_platform_of_a_multi_platform_image() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let (foreign, native) = (
         single_layer_image(LayerBuilder::new().file("other", b"x")),
         single_layer_image(LayerBuilder::new().file("ours", b"x")),
@@ -222,12 +231,12 @@ async fn pulls_the_host_platform_of_a_multi_platform_image() {
         json!({"mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": Digest::compute(&built_image.manifest),
             "size": built_image.manifest.len(), "platform": {"os": "linux", "architecture": architecture}})
     };
-    fake.add_image("many", &foreign);
-    let name = fake.add_image("many", &native);
+    fake_registry.add_image("many", &foreign);
+    let name = fake_registry.add_image("many", &native);
     let serve_index = |entries: &[serde_json::Value]| {
         let index = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json",
             "manifests": entries});
-        fake.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
+        fake_registry.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
     };
     serve_index(&[entry(&foreign, "mips"), entry(&native, &host_architecture)]);
     assert_eq!(fixture.pull(&name).await.unwrap(), Digest::compute(&native.manifest));
@@ -241,19 +250,24 @@ async fn pulls_the_host_platform_of_a_multi_platform_image() {
 
 #[tokio::test]
 async fn an_unchanged_local_image_is_checked_without_a_pull() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let publish = |content: &[u8]| {
         let built_image = single_layer_image(LayerBuilder::new().file("a", content));
-        let (name, manifest) = (fake.add_image("moving", &built_image), Digest::compute(&built_image.manifest));
+        let (name, manifest) =
+            (fake_registry.add_image("moving", &built_image), Digest::compute(&built_image.manifest));
         let index =
             json!({"schemaVersion": 2, "manifests": [{"digest": manifest, "size": built_image.manifest.len()}]});
-        fake.set_response("/v2/moving/manifests/1", Response::Bytes(index.to_string().into_bytes()));
+        fake_registry.set_response("/v2/moving/manifests/1", Response::Bytes(index.to_string().into_bytes()));
         (name, manifest)
     };
     let (name, old) = publish(b"old");
     for _ in 0..2 {
         assert_eq!(fixture.pull(&name).await.unwrap(), old);
-        assert_eq!(fake.request_count("/v2/moving/manifests/1"), 1, "manifest GETs count against the rate limit");
+        assert_eq!(
+            fake_registry.request_count("/v2/moving/manifests/1"),
+            1,
+            "manifest GETs count against the rate limit"
+        );
     }
     let (name, new) = publish(b"new");
     assert_eq!(fixture.pull(&name).await.unwrap(), new);
@@ -261,9 +275,9 @@ async fn an_unchanged_local_image_is_checked_without_a_pull() {
 
 #[tokio::test]
 async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     for (repository, force_pull, expected) in [("kept", false, [1, 0]), ("fresh", true, [1, 1])] {
-        let name = fake.add_image(repository, &single_layer_image(LayerBuilder::new().file(repository, b"x")));
+        let name = fake_registry.add_image(repository, &single_layer_image(LayerBuilder::new().file(repository, b"x")));
         let options = || PullOptions { force_pull, ..PullOptions::new(&name) };
         let results = futures_util::future::join_all((0..10).map(|_| fixture.pull_with(options(), |_| ()))).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
@@ -271,20 +285,20 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
         // request.
         let manifest_path = format!("/v2/{repository}/manifests/1");
         assert_eq!(
-            [manifest_path.clone(), format!("HEAD {manifest_path}")].map(|path| fake.request_count(&path)),
+            [manifest_path.clone(), format!("HEAD {manifest_path}")].map(|path| fake_registry.request_count(&path)),
             expected
         );
     }
     let slow = large_image();
-    let name = fake.add_image("slow", &slow);
+    let name = fake_registry.add_image("slow", &slow);
     let path = blob_path("slow", &slow.layers[0]);
-    fake.set_response(&path, Response::Hanging(slow.layers[0].len()));
+    fake_registry.set_response(&path, Response::Hanging(slow.layers[0].len()));
     let options = || PullOptions { idle_timeout: TIMEOUT * 2, ..PullOptions::new(&name) };
     let tasks = futures_util::future::join_all((0..10).map(|_| fixture.pull_with(options(), |_| ())));
     let other_pull = async {
-        wait_until_requested(&fake, &path).await;
+        wait_until_requested(&fake_registry, &path).await;
         fixture
-            .pull(&fake.add_image("other", &single_layer_image(LayerBuilder::new().file("other", b"x"))))
+            .pull(&fake_registry.add_image("other", &single_layer_image(LayerBuilder::new().file("other", b"x"))))
             .await
             .unwrap()
     };
@@ -296,7 +310,7 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
 
 #[tokio::test]
 async fn a_rejection_during_a_pull_is_recoverable() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let built_image = single_layer_image(LayerBuilder::new().file("a", b"x"));
     let manifest_path = "/v2/moved/manifests/1".to_owned();
     let paths = [blob_path("moved", &built_image.config), blob_path("moved", &built_image.layers[0]), manifest_path];
@@ -304,8 +318,8 @@ async fn a_rejection_during_a_pull_is_recoverable() {
         paths.iter().zip([Recoverability::Recoverable, Recoverability::Recoverable, Recoverability::Unrecoverable])
     {
         for status in [403, 404] {
-            let name = fake.add_image("moved", &built_image);
-            fake.set_response(path, Response::Status(status, "{}"));
+            let name = fake_registry.add_image("moved", &built_image);
+            fake_registry.set_response(path, Response::Status(status, "{}"));
             let error = fixture.pull(&name).await.expect_err("the registry rejects this request");
             assert_eq!(error.recoverability(), recoverability, "{path}: {error}");
             assert_eq!(
@@ -319,34 +333,39 @@ async fn a_rejection_during_a_pull_is_recoverable() {
 
 #[tokio::test]
 async fn gc_removes_images_while_another_pull_is_rate_limited() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    fixture.pull(&fake.add_image("old", &single_layer_image(LayerBuilder::new().file("old", b"x")))).await.unwrap();
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    fixture
+        .pull(&fake_registry.add_image("old", &single_layer_image(LayerBuilder::new().file("old", b"x"))))
+        .await
+        .unwrap();
     let [first, second] = ["first", "second"].map(|name| LayerBuilder::new().file(name, b"x").gzip());
-    let name = fake.add_image("new", &build_image(vec![first.clone(), second.clone()], GZIP_MEDIA_TYPE, json!({})));
+    let name =
+        fake_registry.add_image("new", &build_image(vec![first.clone(), second.clone()], GZIP_MEDIA_TYPE, json!({})));
     let path = blob_path("new", &second);
-    fake.set_response(&path, Response::Status(429, "{}"));
+    fake_registry.set_response(&path, Response::Status(429, "{}"));
     let collecting = async {
-        wait_until_requested(&fake, &path).await;
+        wait_until_requested(&fake_registry, &path).await;
         // The previous pull's process may still be syncing its layers to disk.
         while fixture.run_gc().is_none_or(|removed_images| removed_images == 0) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        fake.set_response(&path, Response::Bytes(second));
+        fake_registry.set_response(&path, Response::Bytes(second));
     };
     let (pulled, ()) = tokio::join!(fixture.pull(&name), collecting);
     fixture.image(&pulled.unwrap());
-    assert_eq!(fake.request_count(&blob_path("new", &first)), 1);
+    assert_eq!(fake_registry.request_count(&blob_path("new", &first)), 1);
 }
 
 #[tokio::test]
 async fn a_pull_reuses_the_layers_of_an_interrupted_one() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let [first, second] = ["first", "second"].map(|name| LayerBuilder::new().file(name, b"x").gzip());
-    let name = fake.add_image("large", &build_image(vec![first.clone(), second.clone()], GZIP_MEDIA_TYPE, json!({})));
+    let name =
+        fake_registry.add_image("large", &build_image(vec![first.clone(), second.clone()], GZIP_MEDIA_TYPE, json!({})));
     let path = blob_path("large", &second);
-    fake.set_response(&path, Response::Hanging(second.len()));
+    fake_registry.set_response(&path, Response::Hanging(second.len()));
     let first_layer_stored = async {
-        wait_until_requested(&fake, &path).await;
+        wait_until_requested(&fake_registry, &path).await;
         while fixture.store.layer_metadata(&Digest::compute(&first)).is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -356,14 +375,14 @@ async fn a_pull_reuses_the_layers_of_an_interrupted_one() {
         () = first_layer_stored => {}
     }
     wait_until_helper_cleaned_up(&fixture, Some(TIMEOUT * 2)).await;
-    fake.set_response(&path, Response::Bytes(second));
+    fake_registry.set_response(&path, Response::Bytes(second));
     fixture.image(&fixture.pull(&name).await.unwrap());
-    assert_eq!(fake.request_count(&blob_path("large", &first)), 1);
+    assert_eq!(fake_registry.request_count(&blob_path("large", &first)), 1);
 }
 
 /// Waits until the registry has received a request for a path.
-async fn wait_until_requested(fake: &FakeRegistry, path: &str) {
-    while fake.request_count(path) == 0 {
+async fn wait_until_requested(fake_registry: &FakeRegistry, path: &str) {
+    while fake_registry.request_count(path) == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -380,14 +399,14 @@ async fn wait_until_helper_cleaned_up(fixture: &TestStore, delay: Option<Duratio
 
 #[tokio::test]
 async fn a_cancelled_pull_stops_and_leaves_nothing() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let built_image = large_image();
-    let name = fake.add_image("slow", &built_image);
+    let name = fake_registry.add_image("slow", &built_image);
     let path = blob_path("slow", &built_image.layers[0]);
-    fake.set_response(&path, Response::Hanging(built_image.layers[0].len()));
+    fake_registry.set_response(&path, Response::Hanging(built_image.layers[0].len()));
     tokio::select! {
         _ = fixture.pull(&name) => panic!("the pull should hang"),
-        () = wait_until_requested(&fake, &path) => {}
+        () = wait_until_requested(&fake_registry, &path) => {}
     }
     wait_until_helper_cleaned_up(&fixture, None).await;
     fixture.assert_no_leftovers();

@@ -120,21 +120,22 @@ async fn pulled_rootfs_matches_what_umoci_unpacks() {
     let image = fixture.image(&manifest);
     assert_eq!((image.config.cmd.as_slice(), image.config.user.as_str()), (&["/bin/sh".to_owned()][..], "33"));
     let expected = describe_tree(&expected);
-    for layering in [LayerMode::Overlay, LayerMode::Copy] {
-        let rootfs = rootfs::create(&fixture.store, "a.task", &image, fixture.puller.helper(), layering).unwrap();
-        assert_eq!(rootfs.layering, layering);
+    for layer_mode in [LayerMode::Overlay, LayerMode::Copy] {
+        let rootfs =
+            rootfs::create(&fixture.store, "a.task", &image, fixture.puller.image_helper(), layer_mode).unwrap();
+        assert_eq!(rootfs.layer_mode, layer_mode);
         assert_eq!(describe_tree(&rootfs.path), expected);
         fs::write(rootfs.path.join("bin/new"), "x").unwrap();
         rootfs::release(&fixture.store, "a.task").unwrap();
         assert!(!rootfs.path.exists());
     }
-    assert!(!image.directories[0].join("bin/new").exists(), "layers are not modified");
+    assert!(!image.layer_dirs[0].join("bin/new").exists(), "layers are not modified");
     assert_eq!(fs::read_dir(fixture.store.root().join("tmp")).unwrap().count(), 0);
 }
 
 #[tokio::test]
 async fn owners_capabilities_and_opaque_directories_match_the_layers() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     // A version 2 file capability with `cap_net_raw` effective.
     let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let first = LayerBuilder::new()
@@ -147,31 +148,33 @@ async fn owners_capabilities_and_opaque_directories_match_the_layers() {
         .file("odd/two", b"2");
     let second = LayerBuilder::new().directory("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
     let built_image = build_image(vec![first.gzip(), second.gzip()], GZIP_MEDIA_TYPE, json!({}));
-    let manifest = fixture.pull(&fake.add_image("layers", &built_image)).await.unwrap();
-    for layering in [LayerMode::Overlay, LayerMode::Copy] {
+    let manifest = fixture.pull(&fake_registry.add_image("layers", &built_image)).await.unwrap();
+    for layer_mode in [LayerMode::Overlay, LayerMode::Copy] {
         let rootfs =
-            rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
-        assert_eq!(rootfs.layering, layering);
+            rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.image_helper(), layer_mode)
+                .unwrap();
+        assert_eq!(rootfs.layer_mode, layer_mode);
         let files = describe_tree(&rootfs.path);
         assert!(files["etc/shadow"].starts_with("100640 33:34 "), "{files:#?}");
         assert!(files["ping"].ends_with(&format!(" capability {capability:?}")), "{files:#?}");
         let names: Vec<&str> = files.keys().map(String::as_str).filter(|name| name.starts_with("odd/")).collect();
-        assert_eq!(names, ["odd/three"], "{layering:?}");
+        assert_eq!(names, ["odd/three"], "{layer_mode:?}");
         rootfs::release(&fixture.store, "x").unwrap();
     }
 }
 
 #[tokio::test]
 async fn an_image_with_a_repeated_layer_is_mounted_as_an_overlay() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let repeated = LayerBuilder::new().file("a", b"first").gzip();
     let middle = LayerBuilder::new().file("a", b"second").file("b", b"x").gzip();
     let built_image = build_image(vec![repeated.clone(), middle, repeated], GZIP_MEDIA_TYPE, json!({}));
-    let manifest = fixture.pull(&fake.add_image("twice", &built_image)).await.unwrap();
-    for layering in [LayerMode::Overlay, LayerMode::Copy] {
+    let manifest = fixture.pull(&fake_registry.add_image("twice", &built_image)).await.unwrap();
+    for layer_mode in [LayerMode::Overlay, LayerMode::Copy] {
         let rootfs =
-            rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.helper(), layering).unwrap();
-        assert_eq!(rootfs.layering, layering);
+            rootfs::create(&fixture.store, "x", &fixture.image(&manifest), fixture.puller.image_helper(), layer_mode)
+                .unwrap();
+        assert_eq!(rootfs.layer_mode, layer_mode);
         assert_eq!(
             (fs::read(rootfs.path.join("a")).unwrap(), rootfs.path.join("b").exists()),
             (b"first".to_vec(), true)
@@ -182,11 +185,11 @@ async fn an_image_with_a_repeated_layer_is_mounted_as_an_overlay() {
 
 #[tokio::test]
 async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let name = fake.add_image("left", &single_layer_image(LayerBuilder::new().file("a", b"x")));
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    let name = fake_registry.add_image("left", &single_layer_image(LayerBuilder::new().file("a", b"x")));
     for _ in 0..2 {
         let manifest = fixture.pull(&name).await.unwrap();
-        let sync_marker = fixture.image(&manifest).directories[0].with_file_name("synced");
+        let sync_marker = fixture.image(&manifest).layer_dirs[0].with_file_name("synced");
         // The marker file records that the layer is flushed to disk. The helper writes it after it has reported the
         // image as ready.
         let marker_written = async {

@@ -190,7 +190,7 @@ async fn retries_after_a_rate_limit() {
 
 #[tokio::test]
 async fn unpacks_rootless_builder_and_zstd_chunked_layers() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
     let layer = LayerBuilder::new()
         .xattr("user.overlay.impure", b"y")
         .directory("etc")
@@ -203,22 +203,24 @@ async fn unpacks_rootless_builder_and_zstd_chunked_layers() {
     let skippable_frame = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];
     let bytes = [&skippable_frame[..], &fs::read(fixture.path("layer.zst")).unwrap(), &skippable_frame].concat();
     let built_image = build_image(vec![bytes], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
-    let manifest = fixture.pull(&fake.add_image("built", &built_image)).await.unwrap();
-    let etc = fixture.image(&manifest).directories[0].join("etc");
+    let manifest = fixture.pull(&fake_registry.add_image("built", &built_image)).await.unwrap();
+    let etc = fixture.image(&manifest).layer_dirs[0].join("etc");
     assert_eq!(fs::read(etc.join("a")).unwrap(), b"x");
     assert!(rustix::fs::lgetxattr(&etc, "user.overlay.impure", &mut [0; 8][..]).is_err());
 }
 
 #[tokio::test]
 async fn pulls_the_baseline_cpu_variant() {
-    let (fixture, fake) = (TestStore::new(), FakeRegistry::new());
-    let [high, low] = ["high", "low"].map(|name| single_layer_image(LayerBuilder::new().file(name, b"x")));
-    let name = [&high, &low].map(|image| fake.add_image("many", image))[1].clone();
+    let (fixture, fake_registry) = (TestStore::new(), FakeRegistry::new());
+    let [v4_image, baseline_image] =
+        ["high", "low"].map(|name| single_layer_image(LayerBuilder::new().file(name, b"x")));
+    let name = [&v4_image, &baseline_image].map(|image| fake_registry.add_image("many", image))[1].clone();
     let entry = |image: &BuiltImage, variant: &str| json!({"digest": Digest::compute(&image.manifest), "size": image.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::host() }});
     for baseline in ["", "v2"] {
-        let index = json!({"schemaVersion": 2, "manifests": [entry(&high, "v4"), entry(&low, baseline)]});
-        fake.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
-        assert_eq!(fixture.pull(&name).await.unwrap(), Digest::compute(&low.manifest));
+        let index =
+            json!({"schemaVersion": 2, "manifests": [entry(&v4_image, "v4"), entry(&baseline_image, baseline)]});
+        fake_registry.set_response("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
+        assert_eq!(fixture.pull(&name).await.unwrap(), Digest::compute(&baseline_image.manifest));
     }
-    assert_eq!(fake.request_count(&blob_path("many", &high.layers[0])), 0);
+    assert_eq!(fake_registry.request_count(&blob_path("many", &v4_image.layers[0])), 0);
 }

@@ -76,10 +76,10 @@ async fn download_has_no_capabilities_and_only_accesses_allowed_paths() {
     fs::write(&secret, "visible").unwrap();
     // A fake git that records what it can access.
     let (secret, forbidden_path) = (secret.display(), forbidden_file.display());
-    let probe = format!(
+    let fake_git_script = format!(
         "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {forbidden_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"
     );
-    write_script(&tools.path().join("git"), &probe);
+    write_script(&tools.path().join("git"), &fake_git_script);
     allocation.helper = tools.path().join("helper");
     write_script(&allocation.helper, &format!("PATH={}:$PATH exec {HELPER} \"$@\"", tools.path().display()));
     allocation.config.filesystem_isolation_extra_paths = vec![format!("d:rx:{}", tools.path().display())];
@@ -102,23 +102,28 @@ async fn download_has_no_capabilities_and_only_accesses_allowed_paths() {
 /// Checks a request's Signature Version 4 as a store does, for the key `id` with the secret `hunter2`.
 fn is_signed(request: &Request) -> Option<bool> {
     let fields = request.header("authorization").strip_prefix("AWS4-HMAC-SHA256 Credential=id/")?;
-    let (scope, fields) = fields.split_once(", SignedHeaders=")?;
+    let (credential_scope, fields) = fields.split_once(", SignedHeaders=")?;
     let (names, signature) = fields.split_once(", Signature=")?;
     let mut query: Vec<&str> = request.query.split('&').collect();
     query.sort_unstable();
     let headers: String = names.split(';').map(|name| format!("{name}:{}\n", request.header(name))).collect();
-    let canonical =
+    let canonical_request =
         ["GET", &request.path, &query.join("&"), &headers, names, request.header("x-amz-content-sha256")].join("\n");
-    let text = ["AWS4-HMAC-SHA256", request.header("x-amz-date"), scope, &Digest::compute(canonical.as_bytes()).hex()]
-        .join("\n");
+    let text = [
+        "AWS4-HMAC-SHA256",
+        request.header("x-amz-date"),
+        credential_scope,
+        &Digest::compute(canonical_request.as_bytes()).hex(),
+    ]
+    .join("\n");
     let mut key = b"AWS4hunter2".to_vec();
-    for part in scope.split('/').chain([text.as_str()]) {
+    for part in credential_scope.split('/').chain([text.as_str()]) {
         key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec();
     }
     let signs_all_headers = request.headers.keys().all(|name| !name.starts_with("x-amz-") || names.contains(name));
     Some(
         signs_all_headers
-            && scope.ends_with("/eu-north-1/s3/aws4_request")
+            && credential_scope.ends_with("/eu-north-1/s3/aws4_request")
             && Digest::from(<[u8; 32]>::try_from(key).ok()?).hex() == signature,
     )
 }

@@ -87,7 +87,7 @@ impl Fixture {
         self.state.apply(self.index, time_at(second), command);
     }
 
-    fn report(&mut self, second: i64, number: u8, client_status: ClientStatus, healthy: bool) {
+    fn report_health(&mut self, second: i64, number: u8, client_status: ClientStatus, healthy: bool) {
         let deployment_status =
             AllocDeploymentStatus { healthy: Some(healthy), timestamp: time_at(second), ..Default::default() };
         let update = AllocationClientUpdate {
@@ -116,17 +116,17 @@ impl Fixture {
         self.apply(second, Command::PlanResults(PlanResults { plans: vec![plan], ..Default::default() }));
     }
 
-    fn decide(&self, seen: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
-        self.decide_as_leader_since(0, seen, second)
+    fn decide(&self, seen_index: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
+        self.decide_as_leader_since(0, seen_index, second)
     }
 
     fn decide_as_leader_since(
         &self,
         since: i64,
-        seen: SeenIndex,
+        seen_index: SeenIndex,
         second: i64,
     ) -> (Vec<Decision>, SeenIndex, Option<Time>) {
-        decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen, time_at(since), time_at(second))
+        decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen_index, time_at(since), time_at(second))
     }
 }
 
@@ -134,64 +134,68 @@ fn minute() -> Duration {
     Duration::from_secs(60)
 }
 
-fn unlimited() -> ReschedulePolicy {
+fn unlimited_reschedules() -> ReschedulePolicy {
     ReschedulePolicy { unlimited: true, ..Default::default() }
 }
 
 #[test]
 fn each_newly_healthy_allocation_triggers_one_evaluation() {
-    let mut fixture = Fixture::new(2, unlimited(), minute());
-    let decide = |fixture: &Fixture, seen, second| {
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), minute());
+    let decide = |fixture: &Fixture, seen_index, second| {
         let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
         deployment.task_groups.get_mut("g").unwrap().desired_total = 3;
-        decide(&fixture.state, &deployment, seen, time_at(0), time_at(second))
+        decide(&fixture.state, &deployment, seen_index, time_at(0), time_at(second))
     };
-    let (decisions, seen, next) = decide(&fixture, 0, 101);
-    assert_eq!((decisions, seen, next), (vec![], 0, Some(time_at(160))));
-    fixture.report(110, 1, ClientStatus::Running, true);
-    let (decisions, seen, next) = decide(&fixture, seen, 110);
-    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(time_at(170))), "progress extends the deadline");
-    assert_eq!(decide(&fixture, seen, 111).0, []);
-    fixture.report(120, 2, ClientStatus::Running, true);
-    assert_eq!(decide(&fixture, seen, 120).0, [Decision::Evaluate]);
+    let (decisions, seen_index, next_check) = decide(&fixture, 0, 101);
+    assert_eq!((decisions, seen_index, next_check), (vec![], 0, Some(time_at(160))));
+    fixture.report_health(110, 1, ClientStatus::Running, true);
+    let (decisions, seen_index, next_check) = decide(&fixture, seen_index, 110);
+    assert_eq!(
+        (decisions, next_check),
+        (vec![Decision::Evaluate], Some(time_at(170))),
+        "progress extends the deadline"
+    );
+    assert_eq!(decide(&fixture, seen_index, 111).0, []);
+    fixture.report_health(120, 2, ClientStatus::Running, true);
+    assert_eq!(decide(&fixture, seen_index, 120).0, [Decision::Evaluate]);
 }
 
 #[test]
 fn when_all_are_placed_nothing_is_evaluated_until_the_last_one_is_healthy() {
-    let mut fixture = Fixture::new(2, unlimited(), minute());
-    fixture.report(110, 1, ClientStatus::Running, true);
-    let (decisions, seen, next) = fixture.decide(0, 110);
-    assert_eq!((decisions, next), (vec![], Some(time_at(170))));
-    fixture.report(120, 2, ClientStatus::Running, true);
-    assert_eq!(fixture.decide(seen, 120).0, [Decision::Evaluate]);
-    assert_eq!(fixture.decide(seen, 120).2, None, "all are healthy: no deadline is left");
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), minute());
+    fixture.report_health(110, 1, ClientStatus::Running, true);
+    let (decisions, seen_index, next_check) = fixture.decide(0, 110);
+    assert_eq!((decisions, next_check), (vec![], Some(time_at(170))));
+    fixture.report_health(120, 2, ClientStatus::Running, true);
+    assert_eq!(fixture.decide(seen_index, 120).0, [Decision::Evaluate]);
+    assert_eq!(fixture.decide(seen_index, 120).2, None, "all are healthy: no deadline is left");
 }
 
 #[test]
 fn a_replaced_healthy_allocation_does_not_mask_an_unhealthy_one() {
-    let mut fixture = Fixture::new(2, unlimited(), minute());
-    fixture.report(110, 1, ClientStatus::Running, true);
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), minute());
+    fixture.report_health(110, 1, ClientStatus::Running, true);
     let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
     // The first allocation replaced one that had also been healthy.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
     let at_second = |second| decide(&fixture.state, &deployment, 0, time_at(0), time_at(second));
-    let (decisions, _, next) = at_second(110);
-    assert_eq!((decisions, next), (vec![], Some(time_at(170))));
+    let (decisions, _, next_check) = at_second(110);
+    assert_eq!((decisions, next_check), (vec![], Some(time_at(170))));
     assert_eq!(at_second(170).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn a_replacement_in_a_complete_group_does_not_fail_another_groups_update() {
-    let mut fixture = Fixture::new(2, unlimited(), minute());
-    fixture.report(110, 1, ClientStatus::Running, true);
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), minute());
+    fixture.report_health(110, 1, ClientStatus::Running, true);
     let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
     // The second allocation replaced a healthy one whose node is draining.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
     let slow = DeploymentState { desired_total: 9, require_progress_by: time_at(1000), ..Default::default() };
     deployment.task_groups.insert("slow".into(), slow);
     let at_second = |second| decide(&fixture.state, &deployment, 0, time_at(0), time_at(second));
-    let (decisions, _, next) = at_second(990);
-    assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(time_at(1000))));
+    let (decisions, _, next_check) = at_second(990);
+    assert_eq!((decisions, next_check), (vec![Decision::Evaluate], Some(time_at(1000))));
     assert_eq!(at_second(1000).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
@@ -206,14 +210,14 @@ fn a_large_deployment_is_examined_less_often() {
 
 #[test]
 fn missed_progress_deadline_fails_the_deployment() {
-    let fixture = Fixture::new(2, unlimited(), minute());
+    let fixture = Fixture::new(2, unlimited_reschedules(), minute());
     assert_eq!(fixture.decide(0, 159).0, []);
     assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn time_disconnected_does_not_count_against_the_progress_deadline() {
-    let mut fixture = Fixture::with_lost_after(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
+    let mut fixture = Fixture::with_lost_after(Some(Duration::from_secs(3_600)), 2, unlimited_reschedules(), minute());
     fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 500).0, []);
     fixture.set_client_status(500, 1, ClientStatus::Running);
@@ -223,15 +227,15 @@ fn time_disconnected_does_not_count_against_the_progress_deadline() {
 
 #[test]
 fn an_unhealthy_allocation_fails_the_deployment_while_another_is_disconnected() {
-    let mut fixture = Fixture::with_lost_after(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
-    fixture.report(110, 2, ClientStatus::Running, false);
+    let mut fixture = Fixture::with_lost_after(Some(Duration::from_secs(3_600)), 2, unlimited_reschedules(), minute());
+    fixture.report_health(110, 2, ClientStatus::Running, false);
     fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn a_disconnected_allocation_without_lost_after_does_not_extend_the_deadline() {
-    let mut fixture = Fixture::new(2, unlimited(), minute());
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), minute());
     fixture.set_client_status(150, 1, ClientStatus::Unknown);
     assert_eq!(fixture.decide(0, 209).0, []);
     assert_eq!(fixture.decide(0, 210).0, [Decision::Fail("Failed due to progress deadline")]);
@@ -239,10 +243,10 @@ fn a_disconnected_allocation_without_lost_after_does_not_extend_the_deadline() {
 
 #[test]
 fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
-    let fixture = Fixture::new(2, unlimited(), minute());
-    let (decisions, _, next) = fixture.decide_as_leader_since(3600, 0, 3601);
+    let fixture = Fixture::new(2, unlimited_reschedules(), minute());
+    let (decisions, _, next_check) = fixture.decide_as_leader_since(3600, 0, 3601);
     assert_eq!(
-        (decisions, next),
+        (decisions, next_check),
         (vec![], Some(time_at(3660))),
         "nodes get a full deadline to report to the new leader"
     );
@@ -251,34 +255,34 @@ fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
 
 #[test]
 fn failed_allocation_is_replaced_if_its_policy_allows_or_else_fails_the_deployment() {
-    let mut fixture = Fixture::new(1, unlimited(), minute());
-    fixture.report(110, 1, ClientStatus::Failed, false);
-    let (decisions, seen, _) = fixture.decide(0, 110);
+    let mut fixture = Fixture::new(1, unlimited_reschedules(), minute());
+    fixture.report_health(110, 1, ClientStatus::Failed, false);
+    let (decisions, seen_index, _) = fixture.decide(0, 110);
     assert_eq!(decisions, [Decision::Replace(vec![AllocationId([1; 16])])]);
-    assert!(seen > 0);
-    let mut strict = Fixture::new(1, ReschedulePolicy::default(), minute());
-    strict.report(110, 1, ClientStatus::Failed, false);
-    assert_eq!(strict.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
+    assert!(seen_index > 0);
+    let mut without_reschedules = Fixture::new(1, ReschedulePolicy::default(), minute());
+    without_reschedules.report_health(110, 1, ClientStatus::Failed, false);
+    assert_eq!(without_reschedules.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
 fn an_allocation_that_runs_and_is_unhealthy_waits_for_the_deadline() {
     let mut fixture = Fixture::new(1, ReschedulePolicy::default(), minute());
-    fixture.report(110, 1, ClientStatus::Running, false);
+    fixture.report_health(110, 1, ClientStatus::Running, false);
     assert_eq!(fixture.decide(0, 110).0, []);
     assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn without_a_deadline_the_first_unhealthy_allocation_fails_the_deployment() {
-    let mut fixture = Fixture::new(2, unlimited(), Duration::default());
-    fixture.report(110, 1, ClientStatus::Running, false);
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), Duration::default());
+    fixture.report_health(110, 1, ClientStatus::Running, false);
     assert_eq!(fixture.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
 fn paused_or_failed_deployment_is_ignored() {
-    let mut fixture = Fixture::new(1, unlimited(), minute());
+    let mut fixture = Fixture::new(1, unlimited_reschedules(), minute());
     for status in [DeploymentStatus::Paused, DeploymentStatus::Failed] {
         let update = DeploymentStatusUpdate { deployment_id: DEPLOYMENT, status, ..Default::default() };
         let set = DeploymentStatusSet { update, ..Default::default() };
@@ -317,13 +321,13 @@ fn the_first_unhealthy_allocation_of_a_system_job_fails_the_deployment() {
     let mut fixture = Fixture::new(2, ReschedulePolicy::default(), minute());
     let job = Job { kind: JobType::System, ..Job::clone(fixture.state.job("default", "j").unwrap()) };
     fixture.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
-    fixture.report(110, 1, ClientStatus::Running, false);
+    fixture.report_health(110, 1, ClientStatus::Running, false);
     assert_eq!(fixture.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
 fn healthy_canaries_wait_indefinitely_or_are_auto_promoted() {
-    let mut fixture = Fixture::new(2, unlimited(), minute());
+    let mut fixture = Fixture::new(2, unlimited_reschedules(), minute());
     let decide = |fixture: &Fixture, auto_promote, second| {
         let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
         let group = deployment.task_groups.get_mut("g").unwrap();
@@ -331,10 +335,10 @@ fn healthy_canaries_wait_indefinitely_or_are_auto_promoted() {
         group.placed_canaries = vec![AllocationId([1; 16]), AllocationId([2; 16])];
         decide(&fixture.state, &deployment, 0, time_at(0), time_at(second)).0
     };
-    fixture.report(110, 1, ClientStatus::Running, true);
+    fixture.report_health(110, 1, ClientStatus::Running, true);
     assert_eq!(decide(&fixture, true, 111), []);
     assert_eq!(decide(&fixture, true, 1000), [Decision::Fail("Failed due to progress deadline")]);
-    fixture.report(120, 2, ClientStatus::Running, true);
+    fixture.report_health(120, 2, ClientStatus::Running, true);
     assert_eq!(decide(&fixture, false, 100_000), []);
     assert_eq!(decide(&fixture, true, 121), [Decision::Promote]);
 }

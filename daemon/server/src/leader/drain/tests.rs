@@ -96,7 +96,7 @@ impl Fixture {
         id
     }
 
-    fn report(&mut self, id: AllocationId, client_status: ClientStatus, healthy: Option<bool>) {
+    fn report_status(&mut self, id: AllocationId, client_status: ClientStatus, healthy: Option<bool>) {
         let deployment_status = healthy.map(|_| AllocDeploymentStatus { healthy, ..Default::default() });
         let update =
             AllocationClientUpdate { id, client_status, deployment_status, time: time_at(100), ..Default::default() };
@@ -106,7 +106,7 @@ impl Fixture {
 
     fn place_healthy(&mut self, job: &str, node_number: u8) -> AllocationId {
         let id = self.place(job, node_number);
-        self.report(id, ClientStatus::Running, Some(true));
+        self.report_status(id, ClientStatus::Running, Some(true));
         id
     }
 
@@ -167,9 +167,9 @@ fn at_most_max_parallel_migrate_and_the_next_follow_once_replacements_are_health
     assert_eq!(fixture.decide(102).migrate, BTreeSet::new(), "migrating allocations count as unavailable");
     let new = fixture.place("web", 2);
     fixture.stop(ids[0]);
-    fixture.report(ids[0], ClientStatus::Complete, None);
+    fixture.report_status(ids[0], ClientStatus::Complete, None);
     assert_eq!(fixture.decide(103).migrate, BTreeSet::new(), "a replacement that is not healthy yet does not count");
-    fixture.report(new, ClientStatus::Running, Some(true));
+    fixture.report_status(new, ClientStatus::Running, Some(true));
     assert_eq!(fixture.decide(104).migrate, [ids[2]].into());
 }
 
@@ -180,12 +180,12 @@ fn an_unhealthy_allocation_does_not_block_the_drain() {
     let (unhealthy, healthy) = (fixture.place("web", 2), fixture.place_healthy("web", 1));
     fixture.drain(1, with_deadline(60));
     assert_eq!(fixture.decide(101).migrate, BTreeSet::new());
-    fixture.report(unhealthy, ClientStatus::Running, Some(false));
+    fixture.report_status(unhealthy, ClientStatus::Running, Some(false));
     assert_eq!(fixture.decide(101).migrate, [healthy].into());
 }
 
 #[test]
-fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
+fn a_disconnected_and_replaced_allocation_allows_no_extra_migration() {
     let mut fixture = Fixture::new(2);
     fixture.register_job("web", JobType::Service, 2, 1);
     let (disconnected, draining) = (fixture.place_healthy("web", 1), fixture.place_healthy("web", 2));
@@ -196,7 +196,7 @@ fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
         plan.stops = vec![AllocationStop { id: disconnected, client_status, ..AllocationStop::default() }];
         plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
     });
-    fixture.report(next, ClientStatus::Running, Some(true));
+    fixture.report_status(next, ClientStatus::Running, Some(true));
     fixture.drain(2, with_deadline(60));
     assert_eq!(fixture.decide(101).migrate, [draining].into(), "migrating both would leave no connected allocation");
 }
@@ -229,11 +229,11 @@ fn a_disconnected_allocation_that_may_return_counts_as_unavailable() {
     let (mut fixture, [draining, disconnected]) = with_one_disconnected(Some(Duration::from_secs(3_600)));
     assert_eq!(fixture.decide(101).migrate, BTreeSet::new(), "only one of three would be left");
     assert_eq!(fixture.decide(160).migrate, [draining].into(), "the drain deadline still applies");
-    fixture.report(disconnected, ClientStatus::Pending, None);
+    fixture.report_status(disconnected, ClientStatus::Pending, None);
     assert_eq!(fixture.decide(101).migrate, BTreeSet::new(), "it is restarting after a reboot");
     fixture.drain(3, with_deadline(60));
     assert_eq!(fixture.decide(101).migrate, [disconnected].into(), "it is already unavailable");
-    fixture.report(disconnected, ClientStatus::Running, None);
+    fixture.report_status(disconnected, ClientStatus::Running, None);
     assert_eq!(fixture.decide(101).migrate, [draining].into());
 }
 
@@ -286,7 +286,7 @@ fn nothing_migrates_during_an_active_rollout() {
 }
 
 #[test]
-fn draining_nodes_share_a_groups_migration_budget() {
+fn draining_nodes_share_a_groups_max_parallel() {
     let mut fixture = Fixture::new(3);
     fixture.register_job("web", JobType::Service, 4, 1);
     let ids: Vec<_> = [1, 1, 2, 2].into_iter().map(|node_number| fixture.place_healthy("web", node_number)).collect();
@@ -306,17 +306,17 @@ fn batch_jobs_run_until_the_deadline_and_system_jobs_stop_last() {
     let mut fixture = Fixture::new(1);
     fixture.register_job("sums", JobType::Batch, 1, 0);
     fixture.register_job("agent", JobType::System, 1, 0);
-    let (sums, agent) = (fixture.place_healthy("sums", 1), fixture.place_healthy("agent", 1));
+    let (batch_allocation, system_allocation) = (fixture.place_healthy("sums", 1), fixture.place_healthy("agent", 1));
     fixture.drain(1, with_deadline(60));
     assert_eq!(fixture.decide(159), Decision { next_deadline: Some(time_at(160)), ..Decision::default() });
     let at_deadline = fixture.decide(160);
     assert_eq!(
         (at_deadline.migrate, at_deadline.completed),
-        ([sums, agent].into(), vec![(node(1), Completion::Deadline)])
+        ([batch_allocation, system_allocation].into(), vec![(node(1), Completion::Deadline)])
     );
-    fixture.report(sums, ClientStatus::Complete, None);
+    fixture.report_status(batch_allocation, ClientStatus::Complete, None);
     let done = fixture.decide(120);
-    assert_eq!((done.migrate, done.completed), ([agent].into(), vec![(node(1), Completion::Empty)]));
+    assert_eq!((done.migrate, done.completed), ([system_allocation].into(), vec![(node(1), Completion::Empty)]));
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn drain_without_a_deadline_completes_when_the_node_is_empty_or_lost() {
         "a node that is down may come back while its allocations are not lost"
     );
     for id in ids {
-        fixture.report(id, ClientStatus::Lost, None);
+        fixture.report_status(id, ClientStatus::Lost, None);
     }
     assert_eq!(fixture.decide(200).completed, [(node(1), Completion::Empty)]);
 }
@@ -373,17 +373,17 @@ fn a_drain_waits_for_ephemeral_disk_migration() {
         let id = AllocationId([number; 16]);
         let placements = vec![Placement { id, node_id: node(2), previous, ..Placement::default() }];
         fixture.stop(previous);
-        fixture.report(previous, ClientStatus::Complete, None);
+        fixture.report_status(previous, ClientStatus::Complete, None);
         fixture.apply_plan("db", |plan| {
             plan.placements = vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }];
         });
         assert_eq!(fixture.decide(101).completed, [], "{number}");
         previous = id;
     }
-    fixture.report(previous, ClientStatus::Unknown, None);
+    fixture.report_status(previous, ClientStatus::Unknown, None);
     assert_eq!(fixture.decide(101).completed, [], "the successor's node is disconnected");
     assert_eq!(fixture.decide(160).completed, [(node(1), Completion::Deadline)]);
-    fixture.report(previous, ClientStatus::Running, None);
+    fixture.report_status(previous, ClientStatus::Running, None);
     assert_eq!(fixture.decide(101).completed, [(node(1), Completion::Empty)]);
     // It has run for so long that its start event was dropped.
     let task = TaskState { started_at: time_at(100), ..TaskState::default() };
@@ -502,7 +502,7 @@ proptest! {
                     fixture.apply_decision(&decision);
                 }
                 Step::Scheduler(number) => {
-                    if let Some(id) = pick(matching_ids(&fixture, |allocation| is_marked(allocation) && !is_terminal(allocation)), number) {
+                    if let Some(id) = pick(matching_ids(&fixture, |allocation| is_marked_for_migration(allocation) && !is_terminal(allocation)), number) {
                         fixture.stop(id);
                         fixture.place("web", 4);
                     }
@@ -510,7 +510,7 @@ proptest! {
                 Step::Healthy(number) => {
                     let is_candidate = |allocation: &Allocation| !is_terminal(allocation) && allocation.deployment_status.is_none();
                     if let Some(id) = pick(matching_ids(&fixture, is_candidate), number) {
-                        fixture.report(id, ClientStatus::Running, Some(true));
+                        fixture.report_status(id, ClientStatus::Running, Some(true));
                     }
                 }
                 Step::Stopped(number) => {
@@ -518,7 +518,7 @@ proptest! {
                         allocation.desired_status.is_terminal() && !allocation.client_status.is_terminal()
                     };
                     if let Some(id) = pick(matching_ids(&fixture, is_candidate), number) {
-                        fixture.report(id, ClientStatus::Complete, None);
+                        fixture.report_status(id, ClientStatus::Complete, None);
                     }
                 }
                 Step::Drain(number) => fixture.drain(number, with_deadline(600)),

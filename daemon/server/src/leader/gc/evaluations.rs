@@ -4,7 +4,7 @@ use nomadd_model::{
     Allocation, AllocationId, ClientStatus, DesiredStatus, Duration, Evaluation, EvaluationId, Job, JobType, Time,
 };
 use nomadd_scheduler::reconcile::classify::{awaits_successor, has_completed, has_successor};
-use nomadd_scheduler::reconcile::names::index_of;
+use nomadd_scheduler::reconcile::names::allocation_index;
 use nomadd_state::{Command, EvaluationDelete, State};
 
 use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
@@ -128,16 +128,16 @@ pub(super) fn is_allocation_collectable(
 /// when servers delete the allocation. Intermediate successors may have ended before they received the disk.
 fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> bool {
     let inherits = job.group(&allocation.task_group).is_some_and(|group| {
-        let is_within_count = i64::try_from(index_of(allocation)).is_ok_and(|index| index < group.count);
+        let is_within_count = i64::try_from(allocation_index(allocation)).is_ok_and(|index| index < group.count);
         is_within_count && group.ephemeral_disk.is_sticky_or_migrated()
     });
-    let next = |link: &&Allocation| state.allocation(link.next_allocation).map(AsRef::as_ref);
+    let next = |chain_member: &&Allocation| state.allocation(chain_member.next_allocation).map(AsRef::as_ref);
     let mut chain = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
     // A successor that has not started may be waiting for disk space, or be disconnected, and can still be replaced.
-    let awaits_disk = |link: &Allocation| {
-        matches!(link.client_status, ClientStatus::Pending | ClientStatus::Unknown)
-            || awaits_successor(job, link)
-            || has_failed_permanently(job, link)
+    let awaits_disk = |chain_member: &Allocation| {
+        matches!(chain_member.client_status, ClientStatus::Pending | ClientStatus::Unknown)
+            || awaits_successor(job, chain_member)
+            || has_failed_permanently(job, chain_member)
     };
     // The successor in a system job finds the disk only on the same node.
     let may_have_successor = !job.kind.is_system() || state.node(allocation.node_id).is_some();
@@ -191,10 +191,10 @@ mod tests {
     }
 
     fn complete(state: &mut State, hour: i64, id: AllocationId) {
-        report(state, hour, id, ClientStatus::Complete);
+        report_status(state, hour, id, ClientStatus::Complete);
     }
 
-    fn report(state: &mut State, hour: i64, id: AllocationId, client_status: ClientStatus) {
+    fn report_status(state: &mut State, hour: i64, id: AllocationId, client_status: ClientStatus) {
         let time = at_hour(hour);
         let updates = vec![AllocationClientUpdate { id, client_status, time, ..AllocationClientUpdate::default() }];
         let updates = AllocationClientUpdates { updates, ..AllocationClientUpdates::default() };
@@ -329,7 +329,7 @@ mod tests {
         assert!(is_collectable(&lost, Some(&non_sticky_job)), "no successor inherits its disk");
         let mut state = state_with_allocations(JobType::Batch, &[SECOND]);
         for status in [ClientStatus::Pending, ClientStatus::Unknown] {
-            report(&mut state, 1, SECOND, status);
+            report_status(&mut state, 1, SECOND, status);
             assert!(
                 !is_allocation_collectable(&state, &replaced, Some(&job), at_hour(1), at_hour(1)),
                 "its successor is {status}"

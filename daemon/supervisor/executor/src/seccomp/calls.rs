@@ -13,7 +13,7 @@ const IO_PGETEVENTS: c_long = 292;
 
 /// Calls that every container may use and that libc does not name on all architectures.
 #[rustfmt::skip]
-pub const RECENT: &[c_long] = &[
+pub const ALWAYS_ALLOWED_BY_NUMBER: &[c_long] = &[
     // cachestat, map_shadow_stack, futex_wake, futex_wait, futex_requeue, statmount, listmount, mseal
     451, 453, 454, 455, 456, 457, 458, 462,
     // setxattrat, getxattrat, listxattrat, removexattrat

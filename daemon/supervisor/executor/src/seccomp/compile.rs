@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, NUMBER_OFFSET, RETURN_ENOSYS, RETURN_EPERM};
+use super::{
+    ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, RETURN_ENOSYS, RETURN_EPERM, SYSCALL_NUMBER_OFFSET,
+};
 use crate::container::BpfInstruction;
 
 /// The kernel's limit, `BPF_MAXINSNS`.
@@ -102,7 +104,7 @@ impl Filter {
             // Other architectures use different system call numbers. 32-bit calls are also blocked because `socketcall`
             // hides the socket family, and 64-bit programs could use it too.
             ret(RETURN_ENOSYS),
-            load(NUMBER_OFFSET),
+            load(SYSCALL_NUMBER_OFFSET),
             jump(libc::BPF_JGE, X32_SYSCALL_BIT, 0, 1),
             ret(RETURN_ENOSYS),
         ];

@@ -25,7 +25,7 @@ pub fn default_filter(capabilities: &BTreeSet<u32>) -> Filter {
     let capability_calls = calls::WITH_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
     let allowed = calls::ALWAYS_ALLOWED
         .iter()
-        .chain(calls::RECENT)
+        .chain(calls::ALWAYS_ALLOWED_BY_NUMBER)
         .chain(capability_calls.flat_map(|(_, numbers)| numbers.iter()));
     let mut rules: Vec<Rule> = allowed.map(|number| allow_if(*number, Vec::new())).collect();
     if capabilities.contains(&CAP_SYS_ADMIN) {
@@ -67,7 +67,7 @@ mod tests {
         for number in [libc::SYS_mount, libc::SYS_unshare, libc::SYS_reboot, libc::SYS_bpf, libc::SYS_setns] {
             assert_eq!(action(&[], number, 0), RETURN_EPERM, "{number}");
         }
-        for number in calls::RECENT {
+        for number in calls::ALWAYS_ALLOWED_BY_NUMBER {
             assert_eq!(action(&[], *number, 0), ALLOW, "{number}");
         }
         assert_eq!(action(&[], libc::SYS_clone, libc::SIGCHLD as u64), ALLOW);

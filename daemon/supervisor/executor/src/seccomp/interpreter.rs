@@ -1,7 +1,7 @@
 //! An interpreter for the classic BPF instructions that the seccomp compiler emits, so that tests can check a filter
 //! without installing it.
 
-use super::{ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, NUMBER_OFFSET};
+use super::{ARCHITECTURE_OFFSET, ARGUMENTS_OFFSET, NATIVE_ARCHITECTURE, SYSCALL_NUMBER_OFFSET};
 use crate::container::BpfInstruction;
 
 /// Returns the `SECCOMP_RET_*` action of a compiled filter for one native system call.
@@ -17,7 +17,7 @@ pub(super) fn interpret_for_architecture(
     arguments: [u64; 6],
 ) -> u32 {
     let load = |offset: u32| match offset {
-        NUMBER_OFFSET => number,
+        SYSCALL_NUMBER_OFFSET => number,
         ARCHITECTURE_OFFSET => architecture,
         offset => {
             let argument = arguments[(offset - ARGUMENTS_OFFSET) as usize / 8];

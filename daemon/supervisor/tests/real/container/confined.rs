@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use super::*;
 
 #[tokio::test]
-async fn default_filter_allows_ordinary_programs_and_blocks_privileged_calls() {
+async fn default_seccomp_filter_allows_ordinary_programs_and_blocks_privileged_calls() {
     if skip_without_containers() {
         return;
     }
@@ -175,7 +175,7 @@ async fn a_working_directory_in_the_root_of_another_process_is_rejected() {
     }
     let host = TestHost::new();
     // In the host's PID namespace, another container's root is reachable through a /proc symlink.
-    let other_task = host.direct.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
+    let other_task = host.supervisor.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
     let pid = other_task.pid().unwrap();
     let mut spec = container_spec(&host, "web", "pwd; ls", |container| container.namespaces.pid = NamespaceMode::Host);
     spec.working_directory = format!("/proc/{pid}/root").into();
@@ -195,7 +195,7 @@ async fn a_container_cannot_write_to_the_binary_that_started_it() {
     let out = run_in_container(&host, script, |container| container.init = Init::Minimal).await;
     assert!(out.ends_with("kept\n"), "{out}");
     // The binary is also on a read-only mount, even after the process has exited.
-    let handle = host.direct.start(container_spec(&host, "web", "sleep 1000", |_| ())).await.unwrap();
+    let handle = host.supervisor.start(container_spec(&host, "web", "sleep 1000", |_| ())).await.unwrap();
     let is_exe_read_only = |pid: i32| {
         let path = std::ffi::CString::new(format!("/proc/{pid}/exe")).unwrap();
         // SAFETY: statvfs is plain data for which zero is valid; both pointers are to live values.
@@ -208,6 +208,9 @@ async fn a_container_cannot_write_to_the_binary_that_started_it() {
     assert!(is_exe_read_only(executor_pid(&host, "web")));
     with_timeout(handle.destroy()).await;
     let handle = host.start("plain", "sleep 1000").await;
-    assert!(!is_exe_read_only(executor_pid(&host, "plain")), "without a container, the executor needs no read-only mount");
+    assert!(
+        !is_exe_read_only(executor_pid(&host, "plain")),
+        "without a container, the executor needs no read-only mount"
+    );
     with_timeout(handle.destroy()).await;
 }

@@ -74,7 +74,7 @@ async fn launcher_killed_after_forking_leaves_no_container_process() {
                 }
                 Vec::new()
             });
-            let start = with_timeout(host.direct.start(container_spec(&host, "web", "exec sleep 1000", |_| ())));
+            let start = with_timeout(host.supervisor.start(container_spec(&host, "web", "exec sleep 1000", |_| ())));
             let start_result = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(start));
             done.store(true, std::sync::atomic::Ordering::Relaxed);
             (start_result, killer.join().unwrap())
@@ -95,7 +95,7 @@ async fn libcontainer_failure_reports_its_cause_and_leaves_other_tasks_running()
         return;
     }
     let host = TestHost::new();
-    let other_task = host.direct.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
+    let other_task = host.supervisor.start(container_spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
     for (name, value) in [("kernel.shmmni", "many"), ("vm.no_such_setting", "1")] {
         let configure = |container: &mut ContainerSpec| container.sysctl = [(name.to_owned(), value.to_owned())].into();
         let error = host.start_error(container_spec(&host, "web", "true", configure)).await;
@@ -132,14 +132,14 @@ async fn without_the_launcher_only_tasks_that_need_it_fail() {
 #[tokio::test]
 async fn pids_limit_of_one_is_readable_but_not_writable_in_the_container() {
     let host = TestHost::new();
-    if skip_without_containers() || !host.direct.enforcement().enforces(Controller::Pids) {
+    if skip_without_containers() || !host.supervisor.enforcement().enforces(Controller::Pids) {
         return;
     }
     let script = "cd /sys/fs/cgroup; [ -e pids.max ] || cd pids; read -r most < pids.max; echo $most; \
         { echo 99 > pids.max; } 2>/dev/null || echo kept";
     let mut spec = container_spec(&host, "web", script, |_| ());
     spec.limits.pids = Some(1);
-    let handle = host.direct.start(spec).await.unwrap();
+    let handle = host.supervisor.start(spec).await.unwrap();
     assert!(wait_for_exit(&handle).await.is_success() && !handle.warnings().borrow().pids_exhausted);
     assert_eq!(host.stdout("web"), "1\nkept\n");
 }
@@ -152,7 +152,7 @@ async fn writes_succeed_when_logging_is_disabled() {
     let host = TestHost::new();
     let mut spec = container_spec(&host, "web", "echo out && echo err >&2", |_| ());
     spec.log.disabled = true;
-    assert!(wait_for_exit(&host.direct.start(spec).await.unwrap()).await.is_success());
+    assert!(wait_for_exit(&host.supervisor.start(spec).await.unwrap()).await.is_success());
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn submounts_of_a_volume_survive_on_the_host_and_inherit_read_only() {
 }
 
 #[tokio::test]
-async fn rejects_a_volume_target_inside_the_staging_area() {
+async fn rejects_a_volume_target_in_the_launchers_temporary_mount_directory() {
     if skip_without_containers() {
         return;
     }

@@ -13,13 +13,13 @@ use rcgen::{
 use super::random_bytes;
 use crate::error::{CallError, CallResult, fail};
 use crate::functions::encoding::decode_base64;
-use crate::functions::{Call, Function, exact};
+use crate::functions::{Call, Function, fixed_arity};
 use crate::value::Value;
 
 const MAX_DAYS: usize = 365_000;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("sprig_genPrivateKey", 1, |c| {
+    fixed_arity("sprig_genPrivateKey", 1, |c| {
         let algorithm = match c.str(0)? {
             "ecdsa" => &rcgen::PKCS_ECDSA_P256_SHA256,
             "ed25519" => &rcgen::PKCS_ED25519,
@@ -27,19 +27,19 @@ pub(super) static FUNCTIONS: &[Function] = &[
         };
         Ok(KeyPair::generate_for(algorithm).map_err(CallError::new)?.serialize_pem().into())
     }),
-    exact("sprig_buildCustomCert", 2, |c| {
+    fixed_arity("sprig_buildCustomCert", 2, |c| {
         let decode = |index| Ok(Value::from_bytes(decode_base64(&STANDARD, c.str(index)?)?).to_string());
         let pair = certificate_record(&decode(0)?, &decode(1)?);
         parse_issuer(&pair).map(|_| pair)
     }),
-    exact("sprig_genCAWithKey", 3, |c| {
-        let mut params = certificate_params(c.str(0)?, Vec::new(), c.count(1)?)?;
+    fixed_arity("sprig_genCAWithKey", 3, |c| {
+        let mut params = certificate_params(c.str(0)?, Vec::new(), c.count_argument(1)?)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages.push(KeyUsagePurpose::KeyCertSign);
         self_signed(&params, c.str(2)?)
     }),
-    exact("sprig_genSelfSignedCertWithKey", 5, |c| self_signed(&leaf_params(c)?, c.str(4)?)),
-    exact("sprig_genSignedCertWithKey", 6, |c| {
+    fixed_arity("sprig_genSelfSignedCertWithKey", 5, |c| self_signed(&leaf_params(c)?, c.str(4)?)),
+    fixed_arity("sprig_genSignedCertWithKey", 6, |c| {
         let signed =
             leaf_params(c)?.signed_by(&parse_key(c.str(5)?)?, &parse_issuer(c.value(4))?).map_err(CallError::new)?;
         Ok(certificate_record(&signed.pem(), c.str(5)?))
@@ -68,7 +68,7 @@ fn self_signed(params: &CertificateParams, key_pem: &str) -> CallResult {
 /// Builds a leaf certificate's parameters from the arguments `name ips dns_names days`.
 fn leaf_params(call: &Call<'_>) -> CallResult<CertificateParams> {
     let names = call.list(1)?.iter().chain(call.list(2)?).map(Value::to_string).collect();
-    certificate_params(call.str(0)?, names, call.count(3)?)
+    certificate_params(call.str(0)?, names, call.count_argument(3)?)
 }
 
 fn certificate_params(common_name: &str, alternative_names: Vec<String>, days: usize) -> CallResult<CertificateParams> {

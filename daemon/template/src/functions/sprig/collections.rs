@@ -2,13 +2,13 @@
 //! only in how Go reports its error.
 
 use crate::error::{CallResult, fail};
-use crate::functions::collections::{Conflict, merge_all};
-use crate::functions::{Call, Function, between, builtin, exact, insert_checked, variadic};
+use crate::functions::collections::{MergeConflict, merge_all};
+use crate::functions::{Call, Function, arity_range, builtin, fixed_arity, insert_checked, variadic};
 use crate::value::{MapKind, Value};
 
 macro_rules! with_must_variants {
     ($($function:expr,)* ; $($name:literal $must_name:literal $min:literal $max:expr => $run:expr,)*) => {
-        &[$($function,)* $(between($name, $min, $max, $run), between($must_name, $min, $max, $run),)*]
+        &[$($function,)* $(arity_range($name, $min, $max, $run), arity_range($must_name, $min, $max, $run),)*]
     };
 }
 
@@ -17,20 +17,20 @@ pub(super) static FUNCTIONS: &[Function] = with_must_variants![
     variadic("sprig_tuple", 0, |c| Ok(Value::list(c.arguments))),
     variadic("sprig_concat", 0, concat),
     variadic("sprig_dict", 0, dict),
-    exact("sprig_get", 2, |c| Ok(c.map(0)?.get(c.str(1)?).unwrap_or("".into()))),
-    exact("sprig_set", 3, |c| insert_checked(c.map(0)?, c.str(1)?, c.value(2)).map(|()| c.value(0).clone())),
-    exact("sprig_unset", 2, unset),
-    exact("sprig_hasKey", 2, |c| Ok(c.map(0)?.get(c.str(1)?).is_some().into())),
+    fixed_arity("sprig_get", 2, |c| Ok(c.map(0)?.get(c.str(1)?).unwrap_or("".into()))),
+    fixed_arity("sprig_set", 3, |c| insert_checked(c.map(0)?, c.str(1)?, c.value(2)).map(|()| c.value(0).clone())),
+    fixed_arity("sprig_unset", 2, unset),
+    fixed_arity("sprig_hasKey", 2, |c| Ok(c.map(0)?.get(c.str(1)?).is_some().into())),
     variadic("sprig_pluck", 1, pluck),
     variadic("sprig_keys", 0, keys),
-    exact("sprig_values", 1, |c| Ok(Value::list(c.map(0)?.entries().values()))),
+    fixed_arity("sprig_values", 1, |c| Ok(Value::list(c.map(0)?.entries().values()))),
     variadic("sprig_pick", 1, |c| filter_keys(c, |is_listed| is_listed)),
     variadic("sprig_omit", 1, |c| filter_keys(c, |is_listed| !is_listed)),
     variadic("sprig_dig", 3, dig),
     ;
     "sprig_append" "sprig_mustAppend" 2 2 => append,
     "sprig_push" "sprig_mustPush" 2 2 => append,
-    "sprig_prepend" "sprig_mustPrepend" 2 2 => |c| Ok(Value::list(c.rest(1).iter().chain(c.list(0)?))),
+    "sprig_prepend" "sprig_mustPrepend" 2 2 => |c| Ok(Value::list(c.arguments_from(1).iter().chain(c.list(0)?))),
     "sprig_first" "sprig_mustFirst" 1 1 => |c| Ok(c.list(0)?.first().map_or(Value::Nil, Into::into)),
     "sprig_last" "sprig_mustLast" 1 1 => |c| Ok(c.list(0)?.last().map_or(Value::Nil, Into::into)),
     "sprig_rest" "sprig_mustRest" 1 1 => |c| Ok(Value::list(c.list(0)?.iter().skip(1))),
@@ -42,8 +42,8 @@ pub(super) static FUNCTIONS: &[Function] = with_must_variants![
     "sprig_slice" "sprig_mustSlice" 1 3 => builtin::slice,
     "sprig_chunk" "sprig_mustChunk" 2 2 => chunk,
     "sprig_compact" "sprig_mustCompact" 1 1 => |c| Ok(Value::list(c.list(0)?.iter().filter(|item| item.is_truthy()))),
-    "sprig_merge" "sprig_mustMerge" 1 usize::MAX => |c| merge_all(c, Conflict::Keep),
-    "sprig_mergeOverwrite" "sprig_mustMergeOverwrite" 1 usize::MAX => |c| merge_all(c, Conflict::Overwrite),
+    "sprig_merge" "sprig_mustMerge" 1 usize::MAX => |c| merge_all(c, MergeConflict::Keep),
+    "sprig_mergeOverwrite" "sprig_mustMergeOverwrite" 1 usize::MAX => |c| merge_all(c, MergeConflict::Overwrite),
     "sprig_deepCopy" "sprig_mustDeepCopy" 1 1 => |c| Ok(c.value(0).deep_copy()),
 ];
 
@@ -53,11 +53,11 @@ fn concat(call: &Call<'_>) -> CallResult {
 }
 
 fn append(call: &Call<'_>) -> CallResult {
-    Ok(Value::list(call.list(0)?.iter().chain(call.rest(1))))
+    Ok(Value::list(call.list(0)?.iter().chain(call.arguments_from(1))))
 }
 
 fn without(call: &Call<'_>) -> CallResult {
-    Ok(Value::list(call.list(0)?.iter().filter(|item| !call.rest(1).contains(item))))
+    Ok(Value::list(call.list(0)?.iter().filter(|item| !call.arguments_from(1).contains(item))))
 }
 
 fn unique(call: &Call<'_>) -> CallResult {
@@ -66,7 +66,7 @@ fn unique(call: &Call<'_>) -> CallResult {
 }
 
 fn chunk(call: &Call<'_>) -> CallResult {
-    match call.count(0)? {
+    match call.count_argument(0)? {
         0 => fail!("the size of a chunk must be at least 1"),
         size => Ok(Value::list(call.list(1)?.chunks(size).map(Value::list))),
     }
@@ -95,7 +95,10 @@ fn keys(call: &Call<'_>) -> CallResult {
 
 fn filter_keys(call: &Call<'_>, keep: fn(bool) -> bool) -> CallResult {
     let entries = call.map(0)?.entries();
-    Ok(Value::map(MapKind::Any, entries.iter().filter(|(key, _)| keep(call.rest(1).contains(&Value::from(*key))))))
+    Ok(Value::map(
+        MapKind::Any,
+        entries.iter().filter(|(key, _)| keep(call.arguments_from(1).contains(&Value::from(*key)))),
+    ))
 }
 
 /// `dig KEY... DEFAULT MAP`.

@@ -4,48 +4,48 @@
 use super::random_below;
 use crate::error::{CallResult, fail};
 use crate::functions::numbers::{int_or_division_error, sequence};
-use crate::functions::{Call, Function, between, exact, variadic};
+use crate::functions::{Call, Function, arity_range, fixed_arity, variadic};
 use crate::value::Value;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("sprig_atoi", 1, |c| Ok(Value::Int(c.str(0)?.parse().unwrap_or(0)))),
-    exact("sprig_int", 1, |c| Ok(to_int(c.value(0)).into())),
-    exact("sprig_int64", 1, |c| Ok(to_int(c.value(0)).into())),
-    exact("sprig_float64", 1, |c| Ok(to_float(c.value(0)).into())),
-    exact("sprig_toDecimal", 1, |c| Ok(i64::from_str_radix(&c.value(0).to_string(), 8).unwrap_or(0).into())),
-    between("sprig_seq", 0, 3, seq),
-    exact("sprig_until", 1, |c| Ok(Value::list(sequence(0, c.int(0)?, c.int(0)?.signum())?))),
-    exact("sprig_untilStep", 3, |c| Ok(Value::list(sequence(c.int(0)?, c.int(1)?, c.int(2)?)?))),
+    fixed_arity("sprig_atoi", 1, |c| Ok(Value::Int(c.str(0)?.parse().unwrap_or(0)))),
+    fixed_arity("sprig_int", 1, |c| Ok(to_int(c.value(0)).into())),
+    fixed_arity("sprig_int64", 1, |c| Ok(to_int(c.value(0)).into())),
+    fixed_arity("sprig_float64", 1, |c| Ok(to_float(c.value(0)).into())),
+    fixed_arity("sprig_toDecimal", 1, |c| Ok(i64::from_str_radix(&c.value(0).to_string(), 8).unwrap_or(0).into())),
+    arity_range("sprig_seq", 0, 3, seq),
+    fixed_arity("sprig_until", 1, |c| Ok(Value::list(sequence(0, c.int(0)?, c.int(0)?.signum())?))),
+    fixed_arity("sprig_untilStep", 3, |c| Ok(Value::list(sequence(c.int(0)?, c.int(1)?, c.int(2)?)?))),
     variadic("sprig_add", 0, |c| fold_ints(c, i64::wrapping_add)),
-    exact("sprig_add1", 1, |c| Ok(to_int(c.value(0)).wrapping_add(1).into())),
-    exact("sprig_sub", 2, |c| fold_ints(c, i64::wrapping_sub)),
-    exact("sprig_div", 2, |c| int_or_division_error(to_int(c.value(0)).checked_div(to_int(c.value(1))))),
-    exact("sprig_mod", 2, |c| int_or_division_error(to_int(c.value(0)).checked_rem(to_int(c.value(1))))),
+    fixed_arity("sprig_add1", 1, |c| Ok(to_int(c.value(0)).wrapping_add(1).into())),
+    fixed_arity("sprig_sub", 2, |c| fold_ints(c, i64::wrapping_sub)),
+    fixed_arity("sprig_div", 2, |c| int_or_division_error(to_int(c.value(0)).checked_div(to_int(c.value(1))))),
+    fixed_arity("sprig_mod", 2, |c| int_or_division_error(to_int(c.value(0)).checked_rem(to_int(c.value(1))))),
     variadic("sprig_mul", 1, |c| fold_ints(c, i64::wrapping_mul)),
     variadic("sprig_max", 1, |c| fold_ints(c, i64::max)),
     variadic("sprig_biggest", 1, |c| fold_ints(c, i64::max)),
     variadic("sprig_min", 1, |c| fold_ints(c, i64::min)),
     variadic("sprig_addf", 0, |c| fold_floats(c, |a, b| round_to_decimal(a + b))),
-    exact("sprig_add1f", 1, |c| Ok(round_to_decimal(to_float(c.value(0)) + 1.0).into())),
+    fixed_arity("sprig_add1f", 1, |c| Ok(round_to_decimal(to_float(c.value(0)) + 1.0).into())),
     variadic("sprig_subf", 1, |c| fold_floats(c, |a, b| round_to_decimal(a - b))),
     variadic("sprig_mulf", 1, |c| fold_floats(c, |a, b| round_to_decimal(a * b))),
     variadic("sprig_divf", 1, |c| {
-        if c.rest(1).iter().any(|divisor| to_float(divisor) == 0.0) {
+        if c.arguments_from(1).iter().any(|divisor| to_float(divisor) == 0.0) {
             fail!("division by zero");
         }
         fold_floats(c, |a, b| a / b)
     }),
     variadic("sprig_maxf", 1, |c| fold_floats(c, f64::max)),
     variadic("sprig_minf", 1, |c| fold_floats(c, f64::min)),
-    exact("sprig_ceil", 1, |c| Ok(to_float(c.value(0)).ceil().into())),
-    exact("sprig_floor", 1, |c| Ok(to_float(c.value(0)).floor().into())),
-    between("sprig_round", 2, 3, |c| {
+    fixed_arity("sprig_ceil", 1, |c| Ok(to_float(c.value(0)).ceil().into())),
+    fixed_arity("sprig_floor", 1, |c| Ok(to_float(c.value(0)).floor().into())),
+    arity_range("sprig_round", 2, 3, |c| {
         let scale = 10_f64.powf(c.int(1)? as f64);
         let scaled = to_float(c.value(0)) * scale;
         let threshold = c.arguments.get(2).map_or(0.5, to_float);
         Ok((if scaled.fract() >= threshold { scaled.ceil() } else { scaled.floor() } / scale).into())
     }),
-    exact("sprig_randInt", 2, |c| match (c.int(0)?, c.int(1)?) {
+    fixed_arity("sprig_randInt", 2, |c| match (c.int(0)?, c.int(1)?) {
         (min, max) if min < max => Ok(min.wrapping_add_unsigned(random_below(max.abs_diff(min))?).into()),
         _ => fail!("the minimum must be below the maximum"),
     }),

@@ -4,25 +4,25 @@
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::error::CallResult;
-use crate::functions::{Call, Function, exact};
+use crate::functions::{Call, Function, fixed_arity};
 use crate::value::{MapKind, Value};
 
 const URL_ESCAPE_SET: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'\\');
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("sprig_base", 1, base),
-    exact("sprig_osBase", 1, base),
-    exact("sprig_dir", 1, directory),
-    exact("sprig_osDir", 1, directory),
-    exact("sprig_clean", 1, |c| Ok(clean(c.str(0)?))),
-    exact("sprig_osClean", 1, |c| Ok(clean(c.str(0)?))),
-    exact("sprig_ext", 1, extension),
-    exact("sprig_osExt", 1, extension),
-    exact("sprig_isAbs", 1, |c| Ok(c.str(0)?.starts_with('/').into())),
-    exact("sprig_osIsAbs", 1, |c| Ok(c.str(0)?.starts_with('/').into())),
-    exact("sprig_urlParse", 1, parse_url),
-    exact("sprig_urlJoin", 1, join_url),
+    fixed_arity("sprig_base", 1, base),
+    fixed_arity("sprig_osBase", 1, base),
+    fixed_arity("sprig_dir", 1, directory),
+    fixed_arity("sprig_osDir", 1, directory),
+    fixed_arity("sprig_clean", 1, |c| Ok(clean(c.str(0)?))),
+    fixed_arity("sprig_osClean", 1, |c| Ok(clean(c.str(0)?))),
+    fixed_arity("sprig_ext", 1, extension),
+    fixed_arity("sprig_osExt", 1, extension),
+    fixed_arity("sprig_isAbs", 1, |c| Ok(c.str(0)?.starts_with('/').into())),
+    fixed_arity("sprig_osIsAbs", 1, |c| Ok(c.str(0)?.starts_with('/').into())),
+    fixed_arity("sprig_urlParse", 1, parse_url),
+    fixed_arity("sprig_urlJoin", 1, join_url),
 ];
 
 fn base(call: &Call<'_>) -> CallResult {

@@ -2,87 +2,91 @@
 
 use super::random_below;
 use crate::error::{CallResult, fail};
-use crate::functions::text::{self, compile_regex, map_first, split};
-use crate::functions::{Call, Function, exact, printf, variadic};
+use crate::functions::text::{self, compile_regex, map_first_char, split};
+use crate::functions::{Call, Function, fixed_arity, printf, variadic};
 use crate::limits::MAX_OUTPUT_BYTES;
 use crate::value::{MapKind, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("sprig_hello", 0, |_| Ok("Hello!".into())),
-    exact("sprig_abbrev", 2, |c| Ok(abbreviate(c.str(1)?, 0, c.int(0)?).into())),
-    exact("sprig_abbrevboth", 3, |c| Ok(abbreviate(c.str(2)?, c.int(0)?, c.int(1)?).into())),
-    exact("sprig_trunc", 2, |c| match (c.int(0)?, c.bytes(1)?) {
+    fixed_arity("sprig_hello", 0, |_| Ok("Hello!".into())),
+    fixed_arity("sprig_abbrev", 2, |c| Ok(abbreviate(c.str(1)?, 0, c.int(0)?).into())),
+    fixed_arity("sprig_abbrevboth", 3, |c| Ok(abbreviate(c.str(2)?, c.int(0)?, c.int(1)?).into())),
+    fixed_arity("sprig_trunc", 2, |c| match (c.int(0)?, c.bytes(1)?) {
         (length @ 0.., text) => Ok(substring(text, 0, length)),
         (length, text) => Ok(substring(text, text.len() as i64 + length, -1)),
     }),
-    exact("sprig_substr", 3, |c| Ok(substring(c.bytes(2)?, c.int(0)?, c.int(1)?))),
-    exact("sprig_trim", 1, |c| Ok(c.str(0)?.trim().into())),
-    exact("sprig_trimAll", 2, text::trim),
-    exact("sprig_trimall", 2, text::trim),
-    exact("sprig_trimPrefix", 2, text::trim_prefix),
-    exact("sprig_trimSuffix", 2, text::trim_suffix),
-    exact("sprig_upper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
-    exact("sprig_lower", 1, |c| Ok(c.str(0)?.to_lowercase().into())),
-    exact("sprig_title", 1, text::title),
-    exact("sprig_untitle", 1, |c| {
-        Ok(concat(c.str(0)?.split_inclusive(char::is_whitespace).map(|word| map_first(word, str::to_lowercase))))
+    fixed_arity("sprig_substr", 3, |c| Ok(substring(c.bytes(2)?, c.int(0)?, c.int(1)?))),
+    fixed_arity("sprig_trim", 1, |c| Ok(c.str(0)?.trim().into())),
+    fixed_arity("sprig_trimAll", 2, text::trim),
+    fixed_arity("sprig_trimall", 2, text::trim),
+    fixed_arity("sprig_trimPrefix", 2, text::trim_prefix),
+    fixed_arity("sprig_trimSuffix", 2, text::trim_suffix),
+    fixed_arity("sprig_upper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
+    fixed_arity("sprig_lower", 1, |c| Ok(c.str(0)?.to_lowercase().into())),
+    fixed_arity("sprig_title", 1, text::title),
+    fixed_arity("sprig_untitle", 1, |c| {
+        Ok(concat(c.str(0)?.split_inclusive(char::is_whitespace).map(|word| map_first_char(word, str::to_lowercase))))
     }),
-    exact("sprig_repeat", 2, |c| match (c.count(0)?, c.str(1)?) {
+    fixed_arity("sprig_repeat", 2, |c| match (c.count_argument(0)?, c.str(1)?) {
         (count, text) if count.saturating_mul(text.len()) > MAX_OUTPUT_BYTES => fail!("the result is too large"),
         (count, text) => Ok(text.repeat(count).into()),
     }),
-    exact("sprig_nospace", 1, |c| Ok(concat(c.str(0)?.split_whitespace()))),
-    exact("sprig_initials", 1, |c| Ok(concat(c.str(0)?.split_whitespace().filter_map(|word| word.chars().next())))),
-    exact("sprig_swapcase", 1, |c| {
+    fixed_arity("sprig_nospace", 1, |c| Ok(concat(c.str(0)?.split_whitespace()))),
+    fixed_arity("sprig_initials", 1, |c| {
+        Ok(concat(c.str(0)?.split_whitespace().filter_map(|word| word.chars().next())))
+    }),
+    fixed_arity("sprig_swapcase", 1, |c| {
         let swap = |c: char| if c.is_uppercase() { c.to_lowercase().to_string() } else { c.to_uppercase().to_string() };
         Ok(concat(c.str(0)?.chars().map(swap)))
     }),
-    exact("sprig_shuffle", 1, |c| {
+    fixed_arity("sprig_shuffle", 1, |c| {
         let mut characters: Vec<char> = c.str(0)?.chars().collect();
         for index in 1..characters.len() {
             characters.swap(index, random_below(index as u64 + 1)? as usize);
         }
         Ok(concat(characters))
     }),
-    exact("sprig_snakecase", 1, |c| Ok(separate_words(c.str(0)?, '_'))),
-    exact("sprig_kebabcase", 1, |c| Ok(separate_words(c.str(0)?, '-'))),
-    exact("sprig_camelcase", 1, |c| Ok(concat(c.str(0)?.split(is_connector).map(|w| map_first(w, str::to_uppercase))))),
-    exact("sprig_wrap", 2, |c| Ok(wrap(c.str(1)?, c.count(0)?, "\n", LongWords::Keep))),
-    exact("sprig_wrapWith", 3, |c| Ok(wrap(c.str(2)?, c.count(0)?, c.str(1)?, LongWords::Break))),
-    exact("sprig_contains", 2, |c| Ok(c.str(1)?.contains(c.str(0)?).into())),
-    exact("sprig_hasPrefix", 2, |c| Ok(c.str(1)?.starts_with(c.str(0)?).into())),
-    exact("sprig_hasSuffix", 2, |c| Ok(c.str(1)?.ends_with(c.str(0)?).into())),
+    fixed_arity("sprig_snakecase", 1, |c| Ok(separate_words(c.str(0)?, '_'))),
+    fixed_arity("sprig_kebabcase", 1, |c| Ok(separate_words(c.str(0)?, '-'))),
+    fixed_arity("sprig_camelcase", 1, |c| {
+        Ok(concat(c.str(0)?.split(is_word_separator).map(|w| map_first_char(w, str::to_uppercase))))
+    }),
+    fixed_arity("sprig_wrap", 2, |c| Ok(wrap(c.str(1)?, c.count_argument(0)?, "\n", LongWords::Keep))),
+    fixed_arity("sprig_wrapWith", 3, |c| Ok(wrap(c.str(2)?, c.count_argument(0)?, c.str(1)?, LongWords::Break))),
+    fixed_arity("sprig_contains", 2, |c| Ok(c.str(1)?.contains(c.str(0)?).into())),
+    fixed_arity("sprig_hasPrefix", 2, |c| Ok(c.str(1)?.starts_with(c.str(0)?).into())),
+    fixed_arity("sprig_hasSuffix", 2, |c| Ok(c.str(1)?.ends_with(c.str(0)?).into())),
     variadic("sprig_quote", 0, |c| format_each(c, "%q")),
     variadic("sprig_squote", 0, |c| format_each(c, "'%s'")),
     variadic("sprig_cat", 0, |c| format_each(c, "%s")),
-    exact("sprig_indent", 2, |c| Ok(indent(c)?.into())),
-    exact("sprig_nindent", 2, |c| Ok(format!("\n{}", indent(c)?).into())),
-    exact("sprig_replace", 3, text::replace),
-    exact("sprig_plural", 3, |c| Ok(c.str(usize::from(c.int(2)? != 1))?.into())),
-    exact("sprig_split", 2, |c| Ok(indexed_map(split(c.str(1)?, c.str(0)?)))),
-    exact("sprig_splitn", 3, |c| Ok(indexed_map(c.str(2)?.splitn(to_limit(c.int(1)?), c.str(0)?).collect()))),
-    exact("sprig_splitList", 2, |c| Ok(Value::list(split(c.str(1)?, c.str(0)?)))),
-    exact("sprig_join", 2, |c| Ok(to_strings(c.value(1)).join(c.str(0)?).into())),
-    exact("sprig_sortAlpha", 1, |c| {
+    fixed_arity("sprig_indent", 2, |c| Ok(indent(c)?.into())),
+    fixed_arity("sprig_nindent", 2, |c| Ok(format!("\n{}", indent(c)?).into())),
+    fixed_arity("sprig_replace", 3, text::replace),
+    fixed_arity("sprig_plural", 3, |c| Ok(c.str(usize::from(c.int(2)? != 1))?.into())),
+    fixed_arity("sprig_split", 2, |c| Ok(indexed_map(split(c.str(1)?, c.str(0)?)))),
+    fixed_arity("sprig_splitn", 3, |c| Ok(indexed_map(c.str(2)?.splitn(to_limit(c.int(1)?), c.str(0)?).collect()))),
+    fixed_arity("sprig_splitList", 2, |c| Ok(Value::list(split(c.str(1)?, c.str(0)?)))),
+    fixed_arity("sprig_join", 2, |c| Ok(to_strings(c.value(1)).join(c.str(0)?).into())),
+    fixed_arity("sprig_sortAlpha", 1, |c| {
         let mut strings = to_strings(c.value(0));
         strings.sort();
         Ok(Value::list(strings))
     }),
-    exact("sprig_toString", 1, |c| Ok(c.value(0).to_string().into())),
-    exact("sprig_toStrings", 1, |c| Ok(Value::list(to_strings(c.value(0))))),
-    exact("sprig_regexMatch", 2, |c| Ok(text::regex_match(c).unwrap_or(false.into()))),
-    exact("sprig_mustRegexMatch", 2, text::regex_match),
-    exact("sprig_regexFind", 2, find),
-    exact("sprig_mustRegexFind", 2, find),
-    exact("sprig_regexFindAll", 3, find_all),
-    exact("sprig_mustRegexFindAll", 3, find_all),
-    exact("sprig_regexReplaceAll", 3, replace_all),
-    exact("sprig_mustRegexReplaceAll", 3, replace_all),
-    exact("sprig_regexReplaceAllLiteral", 3, replace_literal),
-    exact("sprig_mustRegexReplaceAllLiteral", 3, replace_literal),
-    exact("sprig_regexSplit", 3, split_at_matches),
-    exact("sprig_mustRegexSplit", 3, split_at_matches),
-    exact("sprig_regexQuoteMeta", 1, |c| {
+    fixed_arity("sprig_toString", 1, |c| Ok(c.value(0).to_string().into())),
+    fixed_arity("sprig_toStrings", 1, |c| Ok(Value::list(to_strings(c.value(0))))),
+    fixed_arity("sprig_regexMatch", 2, |c| Ok(text::regex_match(c).unwrap_or(false.into()))),
+    fixed_arity("sprig_mustRegexMatch", 2, text::regex_match),
+    fixed_arity("sprig_regexFind", 2, find),
+    fixed_arity("sprig_mustRegexFind", 2, find),
+    fixed_arity("sprig_regexFindAll", 3, find_all),
+    fixed_arity("sprig_mustRegexFindAll", 3, find_all),
+    fixed_arity("sprig_regexReplaceAll", 3, replace_all),
+    fixed_arity("sprig_mustRegexReplaceAll", 3, replace_all),
+    fixed_arity("sprig_regexReplaceAllLiteral", 3, replace_literal),
+    fixed_arity("sprig_mustRegexReplaceAllLiteral", 3, replace_literal),
+    fixed_arity("sprig_regexSplit", 3, split_at_matches),
+    fixed_arity("sprig_mustRegexSplit", 3, split_at_matches),
+    fixed_arity("sprig_regexQuoteMeta", 1, |c| {
         let escape = |c: char| r"\.+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c]);
         Ok(concat(c.str(0)?.chars().flat_map(escape)))
     }),
@@ -125,22 +129,22 @@ fn abbreviate(text: &str, offset: i64, width: i64) -> String {
     }
 }
 
-fn is_connector(character: char) -> bool {
+fn is_word_separator(character: char) -> bool {
     matches!(character, '-' | '_') || character.is_whitespace()
 }
 
 /// Lowercases a text and joins its words with `separator`: with `_`, both `HTTPServer` and `httpServer` become
 /// `http_server`.
-fn separate_words(text: &str, connector: char) -> Value {
+fn separate_words(text: &str, separator: char) -> Value {
     let characters: Vec<char> = text.chars().collect();
     let mut result = String::new();
     for (index, character) in characters.iter().copied().enumerate() {
         let previous = index.checked_sub(1).map(|previous| characters[previous]).filter(|c| c.is_alphanumeric());
         let next_is_lower = characters.get(index + 1).is_some_and(|next| next.is_lowercase());
         if character.is_uppercase() && previous.is_some_and(|previous| !previous.is_uppercase() || next_is_lower) {
-            result.push(connector);
+            result.push(separator);
         }
-        result.extend(if is_connector(character) { connector } else { character }.to_lowercase());
+        result.extend(if is_word_separator(character) { separator } else { character }.to_lowercase());
     }
     result.into()
 }
@@ -182,7 +186,7 @@ fn format_each(call: &Call<'_>, format_string: &str) -> CallResult {
 }
 
 fn indent(call: &Call<'_>) -> CallResult<String> {
-    let padding = " ".repeat(call.count(0)?);
+    let padding = " ".repeat(call.count_argument(0)?);
     Ok(format!("{padding}{}", call.str(1)?.replace('\n', &format!("\n{padding}"))))
 }
 

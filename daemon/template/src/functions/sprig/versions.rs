@@ -4,13 +4,13 @@
 use semver::{Version, VersionReq};
 
 use crate::error::{CallError, CallResult};
-use crate::functions::{Call, Function, exact};
+use crate::functions::{Call, Function, fixed_arity};
 use crate::value::Value;
 
 const VERSION_TYPE: &str = "semver.Version";
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    exact("sprig_semver", 1, |c| {
+    fixed_arity("sprig_semver", 1, |c| {
         let version = parse_version(c.str(0)?)?;
         let fields = vec![
             ("Major", version.major.into()),
@@ -22,7 +22,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         ];
         Ok(Value::stringer(VERSION_TYPE, &version.to_string(), fields))
     }),
-    exact("sprig_semverCompare", 2, |c| {
+    fixed_arity("sprig_semverCompare", 2, |c| {
         let version = parse_version(c.str(1)?)?;
         let results: CallResult<Vec<bool>> = c.str(0)?.split("||").map(|terms| matches_all(terms, &version)).collect();
         Ok(results?.contains(&true).into())

@@ -40,7 +40,7 @@ pub(super) struct TemplateContext {
     pub settings: TemplateSettings,
     pub sandbox: Sandbox,
     /// The task's environment with its directories as host paths.
-    pub host_environment: Environment,
+    pub environment_with_host_paths: Environment,
     /// The render request fields that all its templates share.
     pub base_request: Request,
 }
@@ -71,7 +71,7 @@ pub(super) struct TemplateInstance {
 
 impl TemplateInstance {
     pub async fn new(block: Template, context: &TemplateContext) -> Result<Self, BlockErrorKind> {
-        let source = context.host_environment.interpolate(&block.source_path);
+        let source = context.environment_with_host_paths.interpolate(&block.source_path);
         let request = Request {
             engine: Engine::select(&block.engine, &source)?,
             text: if source.is_empty() { block.embedded_tmpl.clone() } else { read_source(context, source).await? },
@@ -87,7 +87,7 @@ impl TemplateInstance {
             request,
             destination: context
                 .sandbox
-                .resolve_destination(&context.host_environment.interpolate(&block.dest_path))?,
+                .resolve_destination(&context.environment_with_host_paths.interpolate(&block.dest_path))?,
             permissions: Permissions::from_template(&block)?,
             debounce: Debounce::from_template(&block, &context.settings),
             access: TaskAccess::new(&context.catalog, context.task.alloc().id(), context.task.name()),
@@ -118,8 +118,12 @@ impl TemplateInstance {
         if self.block.envvars {
             let confined = Sandbox { unconfined_reads: false, ..context.sandbox.clone() };
             let path = confined.alloc_dir.join(&self.destination);
-            let content =
-                context.task.alloc().pool().run(move || files::read(&confined, &path, MAX_OUTPUT_BYTES)).await?;
+            let content = context
+                .task
+                .alloc()
+                .file_io_pool()
+                .run(move || files::read(&confined, &path, MAX_OUTPUT_BYTES))
+                .await?;
             let content =
                 content.map_err(|error| BlockErrorKind::ReadSource { path: self.block.dest_path.clone(), error })?;
             self.variables = parse_env_file(&content)?;
@@ -255,7 +259,8 @@ impl TemplateInstance {
         let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
         let output = OutputFile { path: self.destination.clone(), content, permissions: self.permissions, replace };
         let random_suffix = context.task.alloc().runtime().random.next_u64();
-        let changed = context.task.alloc().pool().run(move || files::write(&sandbox, &output, random_suffix)).await?;
+        let changed =
+            context.task.alloc().file_io_pool().run(move || files::write(&sandbox, &output, random_suffix)).await?;
         let changed = changed.map_err(|error| {
             if files::is_escape_error(&error) {
                 BlockErrorKind::Escapes("destination")
@@ -283,7 +288,7 @@ fn parse_variables(content: &[u8], request: &Request) -> Result<Vec<(String, Str
 
 async fn read_source(context: &TemplateContext, path: String) -> Result<String, BlockErrorKind> {
     let (sandbox, source) = (context.sandbox.clone(), PathBuf::from(&path));
-    match context.task.alloc().pool().run(move || files::read(&sandbox, &source, MAX_TEMPLATE_BYTES)).await? {
+    match context.task.alloc().file_io_pool().run(move || files::read(&sandbox, &source, MAX_TEMPLATE_BYTES)).await? {
         Ok(content) => String::from_utf8(content).map_err(|_| BlockErrorKind::SourceEncoding(path)),
         Err(error) if files::is_escape_error(&error) => Err(BlockErrorKind::Escapes("source")),
         Err(error) => Err(BlockErrorKind::ReadSource { path, error }),
@@ -296,14 +301,15 @@ async fn read_files(context: &TemplateContext, paths: Vec<String>) -> Result<Fil
         return Ok(FileContents::new());
     }
     let sandbox = context.sandbox.clone();
-    let mut budget = MAX_TEMPLATE_BYTES;
+    let mut remaining_bytes = MAX_TEMPLATE_BYTES;
     let read = move |path: String| {
-        let content = files::read(&sandbox, Path::new(&path), budget).inspect(|content| budget -= content.len());
+        let content = files::read(&sandbox, Path::new(&path), remaining_bytes)
+            .inspect(|content| remaining_bytes -= content.len());
         let content = content.map(Bytes).map_err(|error| match files::is_escape_error(&error) {
             true => format!("{path:?} is outside of the allocation's directory"),
             false => format!("cannot read {path:?}: {error}"),
         });
         (path, content)
     };
-    Ok(context.task.alloc().pool().run(move || paths.into_iter().map(read).collect()).await?)
+    Ok(context.task.alloc().file_io_pool().run(move || paths.into_iter().map(read).collect()).await?)
 }

@@ -47,7 +47,7 @@ pub(super) async fn render(
     }
     if !worker::is_available() {
         let request = request.clone();
-        return Ok(runtime.pool.run(move || nomadd_template::render(request, inputs, None)).await?);
+        return Ok(runtime.blocking_pool.run(move || nomadd_template::render(request, inputs, None)).await?);
     }
     let fast_permit = FAST_PASS_PERMITS.acquire().await;
     let frame = worker::encode_request(request, &inputs).map_err(BlockErrorKind::Worker)?;

@@ -110,7 +110,7 @@ impl Watcher {
     }
 
     /// Takes over the templates of a task that is still running from before an agent restart, without waiting for data.
-    pub async fn adopt(&mut self) {
+    pub async fn resume_for_running_task(&mut self) {
         self.phase = Phase::Watching;
         for index in 0..self.templates.len() {
             if let Err(kind) = self.templates[index].adopt(&self.context).await {
@@ -231,8 +231,8 @@ impl Watcher {
 
     fn schedule_change_mode(&mut self) {
         let splay = self.pending_changes.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
-        let seeds = &self.context.task.alloc().runtime().random;
-        self.change_mode_at = self.change_mode_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
+        let random = &self.context.task.alloc().runtime().random;
+        self.change_mode_at = self.change_mode_at.or(splay.map(|splay| Instant::now() + random.jitter(splay)));
     }
 
     async fn clear_pending_changes(&mut self) {
@@ -258,10 +258,12 @@ fn build_template_context(task: &TaskHandle, context: &Context, vault: Option<Se
     let environment = task.environment();
     let base_request = Request {
         function_denylist: settings.function_denylist.clone(),
-        env: Redacted(environment.references().clone().into_iter().chain(environment.variables().clone()).collect()),
+        env: Redacted(
+            environment.node_references().clone().into_iter().chain(environment.variables().clone()).collect(),
+        ),
         namespace: alloc.assigned().allocation.namespace.to_string(),
         region: environment.lookup("node.region").unwrap_or_default().to_owned(),
-        node: alloc.node().id.to_string(),
+        node_id: alloc.node().id.to_string(),
         has_vault: vault.is_some(),
         has_consul: context.consul.is_some(),
         ..Request::default()
@@ -272,7 +274,7 @@ fn build_template_context(task: &TaskHandle, context: &Context, vault: Option<Se
         vault,
         settings: settings.clone(),
         sandbox: Sandbox { unconfined_reads: settings.disable_file_sandbox, ..task_files::allocation_sandbox(task) },
-        host_environment: task_files::host_environment(task),
+        environment_with_host_paths: task_files::environment_with_host_paths(task),
         base_request,
     }
 }

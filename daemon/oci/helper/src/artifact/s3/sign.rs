@@ -81,21 +81,23 @@ impl Credentials {
             url.path(),
             url.query().unwrap_or_default()
         );
-        let scope = [&time[..8], region, "s3", "aws4_request"];
+        let credential_scope = [&time[..8], region, "s3", "aws4_request"];
         let text = format!(
             "AWS4-HMAC-SHA256\n{time}\n{}\n{}",
-            scope.join("/"),
+            credential_scope.join("/"),
             Digest::compute(canonical_request.as_bytes()).hex()
         );
         let mac = |key: Vec<u8>, text: &str| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
         };
-        let signature =
-            to_hex(&mac(scope.into_iter().fold(format!("AWS4{}", self.secret_access_key).into_bytes(), mac), &text));
+        let signature = to_hex(&mac(
+            credential_scope.into_iter().fold(format!("AWS4{}", self.secret_access_key).into_bytes(), mac),
+            &text,
+        ));
         let value = format!(
             "AWS4-HMAC-SHA256 Credential={}/{}, SignedHeaders={signed_headers}, Signature={signature}",
             self.access_key_id,
-            scope.join("/")
+            credential_scope.join("/")
         );
         headers.insert("authorization".to_owned(), value);
     }

@@ -138,8 +138,8 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
     let mut listed = known_allocations(&host, &node);
     listed.retain(|allocation| allocation.client_status == ClientStatus::Running);
     let message = next_message(&mut subscribe_with_known(&host, &node, listed).await).await;
-    let sent_in_full: Vec<&str> = message.changed.iter().map(|assigned| &*assigned.allocation.job_id).collect();
-    assert_eq!((sent_in_full, message.unchanged.len()), (vec!["first"], 3));
+    let sent_with_content: Vec<&str> = message.changed.iter().map(|assigned| &*assigned.allocation.job_id).collect();
+    assert_eq!((sent_with_content, message.unchanged.len()), (vec!["first"], 3));
     let message = next_message(&mut subscribe(&host, &node).await).await;
     assert_eq!(
         (message.changed.len(), message.unchanged.len()),

@@ -11,11 +11,11 @@ pub(crate) fn check(job: &Job, context: &AdmissionContext<'_>) -> Problems {
     if *job.region != *context.region {
         problems.push(format!("No path to region {:?}: this server is in region {:?}", job.region, context.region));
     }
-    match context.scope.namespace(&job.namespace) {
+    match context.cluster_lookup.namespace(&job.namespace) {
         None => problems.push(format!("job {:?} is in nonexistent namespace {:?}", job.id, job.namespace)),
         Some(namespace) => problems.extend(check_namespace_restrictions(job, namespace)),
     }
-    if context.scope.node_pool(&job.node_pool).is_none() {
+    if context.cluster_lookup.node_pool(&job.node_pool).is_none() {
         problems.push(format!("job {:?} is in nonexistent node pool {:?}", job.id, job.node_pool));
     }
     problems

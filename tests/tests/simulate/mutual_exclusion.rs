@@ -22,7 +22,7 @@ use super::random::Random;
 use super::workload::Workload;
 
 /// The CSI plugin that every node advertises.
-pub const PLUGIN: &str = "plugin";
+pub const CSI_PLUGIN_ID: &str = "plugin";
 const NAMESPACE: &str = "default";
 const RESOURCE_NAME: &str = "contended";
 const CONTENDERS: usize = 2;
@@ -70,7 +70,7 @@ pub fn start(workload: &Arc<Workload>, random: &Random) {
 impl Contest {
     async fn contend(self: Arc<Self>) {
         while !self.workload.is_stopped() {
-            tokio::time::sleep(self.random.millis(50, 400)).await;
+            tokio::time::sleep(self.random.duration_between_ms(50, 400)).await;
             let Some(state) = self.workload.leader().map(|(_, leader)| leader.server.state()) else { continue };
             if self.resource == Resource::Volume && state.csi_volume(NAMESPACE, RESOURCE_NAME).is_none() {
                 self.propose(register_volume()).await;
@@ -87,7 +87,7 @@ impl Contest {
             }
             drop(state);
             if self.propose(request).await {
-                self.workload.increment(counter);
+                self.workload.increment_counter(counter);
                 self.workload.trace.log(format!("{ticket} holds the {:?}", self.resource));
                 if let Some(previous_holder) = self.tickets.lock().unwrap().holder.replace(ticket.clone()) {
                     self.workload
@@ -96,7 +96,7 @@ impl Contest {
                         .unwrap()
                         .push(format!("{previous_holder} and {ticket} both hold the {:?}", self.resource));
                 }
-                tokio::time::sleep(self.random.millis(50, 600)).await;
+                tokio::time::sleep(self.random.duration_between_ms(50, 600)).await;
                 self.tickets.lock().unwrap().holder = None;
             }
             self.tickets.lock().unwrap().active.remove(&ticket);
@@ -106,7 +106,7 @@ impl Contest {
     /// Releases grants that their holder has given up, or that were committed after their contender timed out.
     async fn release_abandoned(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(self.random.millis(50, 150)).await;
+            tokio::time::sleep(self.random.duration_between_ms(50, 150)).await;
             let grants = self.workload.leader().map(|(_, leader)| self.grants(&leader.server.state()));
             for (ticket, release) in grants.unwrap_or_default() {
                 if !self.tickets.lock().unwrap().active.contains(&ticket) {
@@ -182,7 +182,7 @@ fn register_volume() -> Command {
     let volume = CSIVolume {
         id: RESOURCE_NAME.into(),
         namespace: NAMESPACE.into(),
-        plugin_id: PLUGIN.into(),
+        plugin_id: CSI_PLUGIN_ID.into(),
         requested_capabilities: vec![capability],
         ..CSIVolume::default()
     };

@@ -8,8 +8,8 @@ use super::jobs;
 async fn commands_on_a_pending_task_explain_its_state_and_logs_wait_for_it() {
     let agent = Agent::dev().await;
     agent.wait_until_node_ready().await;
-    let gate = agent.path().join("gate");
-    let init = jobs::task("init", &format!("until [ -e {} ]; do sleep 0.1; done", gate.display()))
+    let init_exit_file = agent.path().join("gate");
+    let init = jobs::task("init", &format!("until [ -e {} ]; do sleep 0.1; done", init_exit_file.display()))
         .replace("      driver =", "      lifecycle {\n        hook = \"prestart\"\n      }\n      driver =");
     agent.write_file("j.nomad.hcl", &jobs::job("j", "batch", 1, &init, "echo hello"));
     agent.ctl(&["job", "run", "-detach", "j.nomad.hcl"]).await.expect_ok();
@@ -31,7 +31,7 @@ async fn commands_on_a_pending_task_explain_its_state_and_logs_wait_for_it() {
         assert!(error.contains("has no task \"tt\"") && error.contains("init, t"), "{error}");
     }
 
-    std::fs::write(gate, "").unwrap();
+    std::fs::write(init_exit_file, "").unwrap();
     logs.wait_for_output("hello").await;
     assert!(logs.wait_for_exit().await.success());
 }

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use nomadd_tests::agent::binary;
 
-const SERVER: &str = "data_dir = \"/opt/nomad\"\nbind_addr = \"127.0.0.1\"\nserver {\n  enabled = true\n}\n";
+const SERVER_CONFIG: &str = "data_dir = \"/opt/nomad\"\nbind_addr = \"127.0.0.1\"\nserver {\n  enabled = true\n}\n";
 
-/// Validates a directory with `SERVER` and one more file. Returns the exit code and all output.
+/// Validates a directory with `SERVER_CONFIG` and one more file. Returns the exit code and all output.
 fn validate(dir: &Path, name: &str, content: &[u8]) -> std::io::Result<(Option<i32>, String)> {
-    std::fs::write(dir.join("agent.hcl"), SERVER)?;
+    std::fs::write(dir.join("agent.hcl"), SERVER_CONFIG)?;
     std::fs::write(dir.join(name), content)?;
     let output = Command::new(binary("nomadd")).args(["config", "validate", "."]).current_dir(dir).output()?;
     Ok((output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))

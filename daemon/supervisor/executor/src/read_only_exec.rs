@@ -8,24 +8,24 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use nomadd_executor::SEALED_NAME;
+use nomadd_executor::READ_ONLY_REEXEC_ARGV0;
 use nomadd_executor::sys::mount::{self, MountScope};
 use nomadd_executor::sys::security;
 
 /// The process's `argv[0]` after it has re-executed itself.
-const NAME: &str = "nomadd-executor";
+const ARGV0_AFTER_REEXEC: &str = "nomadd-executor";
 /// The variable that holds the binary's path, which `/proc/self/exe` of the read-only copy does not give.
 const PATH_VARIABLE: &str = "NOMADD_SEALED_FROM";
 
 /// Re-executes this binary from a read-only mount. Returns if that is not requested or fails.
 pub fn reexec_read_only() -> io::Result<()> {
     let mut arguments = env::args_os();
-    if arguments.next().is_none_or(|name| name != SEALED_NAME) {
+    if arguments.next().is_none_or(|name| name != READ_ONLY_REEXEC_ARGV0) {
         return Ok(());
     }
     let mut variable = OsString::from(format!("{PATH_VARIABLE}="));
     variable.push(env::current_exe()?);
-    let argv = c_strings(std::iter::once(NAME.into()).chain(arguments))?;
+    let argv = c_strings(std::iter::once(ARGV0_AFTER_REEXEC.into()).chain(arguments))?;
     Err(execute_read_only(Path::new("/proc/self/exe"), &argv, &c_strings([variable].into_iter())?))
 }
 

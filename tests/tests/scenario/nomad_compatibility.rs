@@ -146,9 +146,9 @@ async fn agent_with_unwritable_stdout_serves_and_stops_its_tasks() {
         })
         .await;
     let id = allocations[0]["ID"].as_str().unwrap();
-    assert!(!process::with_environment(id).is_empty());
+    assert!(!process::pids_with_environment(id).is_empty());
     let pid = child.id().unwrap().to_string();
     assert!(std::process::Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
     assert_eq!(child.wait().await.unwrap().code(), Some(1), "the agent exits because of the signal, not a panic");
-    assert!(process::with_environment(id).is_empty(), "the agent stops its tasks");
+    assert!(process::pids_with_environment(id).is_empty(), "the agent stops its tasks");
 }

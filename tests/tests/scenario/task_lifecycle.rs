@@ -117,10 +117,10 @@ async fn the_log_has_a_line_for_the_node_and_for_each_start_failure_and_exit() {
 }
 
 /// The sizes of the files below `directory` in which the client stores its allocations.
-fn assignment_sizes(directory: &Path) -> Vec<u64> {
+fn allocation_file_sizes(directory: &Path) -> Vec<u64> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.flat_map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => assignment_sizes(&entry.path()),
+        Ok(metadata) if metadata.is_dir() => allocation_file_sizes(&entry.path()),
         Ok(metadata) if entry.file_name() == "allocation" => vec![metadata.len()],
         _ => Vec::new(),
     });
@@ -130,7 +130,7 @@ fn assignment_sizes(directory: &Path) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_stores_only_its_own_group_with_an_allocation() {
     const PADDING: usize = 20_000;
-    let agent = Agent::durable().await;
+    let agent = Agent::with_persistent_state().await;
     agent.wait_until_node_ready().await;
     let group = |number| {
         let task = "task \"t\" {\ndriver = \"raw_exec\"\nconfig {\ncommand = \"/bin/true\"\n}\n}";
@@ -141,6 +141,6 @@ async fn the_client_stores_only_its_own_group_with_an_allocation() {
         allocations.len() == 4 && allocations.iter().all(|allocation| allocation["ClientStatus"] == "complete")
     };
     agent.wait_for_allocations("j", "all allocations are complete", is_done).await;
-    let sizes = assignment_sizes(agent.path());
+    let sizes = allocation_file_sizes(agent.path());
     assert!(sizes.len() == 4 && sizes.iter().all(|size| *size < 2 * PADDING as u64), "{sizes:?}");
 }

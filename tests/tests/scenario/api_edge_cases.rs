@@ -154,10 +154,10 @@ async fn a_development_agent_with_a_data_directory_leaves_no_tasks_or_mounts() {
     agent.wait_until_node_ready().await;
     register_sleeper(&agent, "sleeper", 1);
     until_running(&agent, "sleeper").await;
-    assert!(!process::with_environment(directory).is_empty());
+    assert!(!process::pids_with_environment(directory).is_empty());
     agent.interrupt();
     wait_until("the task has exited", || async {
-        let remaining = process::with_environment(directory);
+        let remaining = process::pids_with_environment(directory);
         if remaining.is_empty() { Ok(()) } else { Err(remaining) }
     })
     .await;

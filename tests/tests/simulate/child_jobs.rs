@@ -40,13 +40,14 @@ pub fn start(workload: &Arc<Workload>, random: Random) -> [JoinHandle<()>; 2] {
 
 /// Purges a finished launch and proposes a launch for the same time again, as a deposed leader may.
 async fn relaunch(workload: Arc<Workload>, random: Random) {
-    let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": random.chance(500) });
+    let periodic =
+        json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": random.chance_per_thousand(500) });
     let job = json!({ "ID": PERIODIC_JOB, "Type": "batch", "Periodic": periodic, "TaskGroups": [task_group("g", &Value::Null)] });
     while !workload.is_stopped() {
-        tokio::time::sleep(random.millis(100, 700)).await;
-        let Some(state) = workload.state() else { continue };
+        tokio::time::sleep(random.duration_between_ms(100, 700)).await;
+        let Some(state) = workload.leader_state() else { continue };
         if state.job("default", PERIODIC_JOB).is_none() {
-            workload.register(job.clone()).await;
+            workload.register_job(job.clone()).await;
             continue;
         }
         let Some(child) =
@@ -57,7 +58,7 @@ async fn relaunch(workload: Arc<Workload>, random: Random) {
         let seconds: i64 = child.id.rsplit('-').next().unwrap().parse().unwrap();
         stop_job(&workload, &child.id, StopOptions { purge: true, ..StopOptions::default() }).await;
         let mut id = [0xcc; 16];
-        id[8..].copy_from_slice(&random.seed().to_be_bytes());
+        id[8..].copy_from_slice(&random.next_u64().to_be_bytes());
         let launch = Command::PeriodicLaunch(PeriodicLaunch {
             namespace: "default".into(),
             parent: PERIODIC_JOB.into(),
@@ -68,7 +69,7 @@ async fn relaunch(workload: Arc<Workload>, random: Random) {
         let Some((_, leader)) = workload.leader() else { continue };
         if let Ok(Ok(_)) = tokio::time::timeout(REQUEST_TIMEOUT, async move { leader.raft.propose(launch).await }).await
         {
-            workload.increment("repeated launches");
+            workload.increment_counter("repeated launches");
         }
     }
 }
@@ -80,20 +81,20 @@ async fn dispatch(workload: Arc<Workload>, random: Random) {
     ];
     let job = json!({ "ID": PIPELINE_JOB, "Type": "batch", "ParameterizedJob": {}, "TaskGroups": steps });
     while !workload.is_stopped() {
-        tokio::time::sleep(random.millis(100, 700)).await;
-        if workload.state().is_none_or(|state| state.job("default", PIPELINE_JOB).is_none()) {
-            workload.register(job.clone()).await;
+        tokio::time::sleep(random.duration_between_ms(100, 700)).await;
+        if workload.leader_state().is_none_or(|state| state.job("default", PIPELINE_JOB).is_none()) {
+            workload.register_job(job.clone()).await;
             continue;
         }
         let token = format!("token-{}", random.below(TOKEN_COUNT));
         let sent_token = if workload.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
         let request = JobDispatchRequest { job_id: PIPELINE_JOB.to_owned(), ..JobDispatchRequest::default() };
         let call = async |server| jobs::dispatch(&server, &Caller::anonymous(), "default", request, sent_token).await;
-        let Some((_, response)) = workload.call(call).await else { continue };
+        let Some((_, response)) = workload.call_leader(call).await else { continue };
         let child = response.dispatched_job_id;
-        workload.increment("dispatches");
+        workload.increment_counter("dispatches");
         workload.trace.log(format!("{token} was dispatched as {child}"));
-        let previous = workload.dispatched.lock().unwrap().insert(token.clone(), child.clone());
+        let previous = workload.child_jobs_by_token.lock().unwrap().insert(token.clone(), child.clone());
         if let Some(previous) = previous.filter(|previous| *previous != child) {
             workload.violations.lock().unwrap().push(format!("{token} was dispatched as {previous} and as {child}"));
         }
@@ -102,7 +103,7 @@ async fn dispatch(workload: Arc<Workload>, random: Random) {
 
 async fn stop_job(workload: &Workload, id: &str, options: StopOptions) -> bool {
     workload
-        .call(async |server| jobs::deregister(&server, &Caller::anonymous(), "default", id, options).await)
+        .call_leader(async |server| jobs::deregister(&server, &Caller::anonymous(), "default", id, options).await)
         .await
         .is_some()
 }
@@ -162,7 +163,7 @@ pub fn unmet_conditions(state: &State, workload: &Workload) -> Vec<String> {
     let children = state.children("default", PERIODIC_JOB).chain(state.children("default", PIPELINE_JOB));
     let unfinished = children.filter(|child| child.status != JobStatus::Dead);
     let mut unmet: Vec<String> = unfinished.map(|child| format!("{} is {}", child.id, child.status)).collect();
-    for id in workload.dispatched.lock().unwrap().values() {
+    for id in workload.child_jobs_by_token.lock().unwrap().values() {
         let last_step = state.job_summary("default", id).and_then(|summary| summary.summary.get("second"));
         if last_step.is_none_or(|last_step| last_step.complete + last_step.failed == 0) {
             unmet.push(format!("the last step of {id} has neither completed nor failed: {last_step:?}"));
