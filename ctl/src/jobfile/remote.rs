@@ -44,7 +44,7 @@ async fn fetch_with_redirects(mut address: String) -> Result<String, String> {
         let mut client = Client::new(origin);
         client.basic = url_credentials;
         let request = Request::get(&path).header("User-Agent", concat!("nomadctl/", env!("CARGO_PKG_VERSION")));
-        let response = client.send_unchecked(request).await.map_err(|error| format_error_chain(&error))?;
+        let response = client.send_any_status(request).await.map_err(|error| format_error_chain(&error))?;
         let status = response.status();
         let location = response.headers().get("Location").and_then(|value| value.to_str().ok());
         if let Some(location) = location.filter(|_| status.is_redirection()) {

@@ -239,7 +239,7 @@ impl Client {
 
     /// Sends a request and returns the response with its body unread. A status other than 2xx is an error.
     pub async fn send(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
-        let response = self.send_unchecked(request).await?;
+        let response = self.send_any_status(request).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -249,14 +249,14 @@ impl Client {
         Err(ApiError::Status { status, body: String::from_utf8_lossy(&body).trim().to_owned() })
     }
 
-    /// The former name of [`Self::send_unchecked`].
-    #[deprecated(note = "renamed to `send_unchecked`")]
+    /// The former name of [`Self::send_any_status`].
+    #[deprecated(note = "renamed to `send_any_status`")]
     pub async fn send_any(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
-        self.send_unchecked(request).await
+        self.send_any_status(request).await
     }
 
     /// Like [`Self::send`], but accepts any status.
-    pub async fn send_unchecked(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
+    pub async fn send_any_status(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
         let stream = self.connect(&request).await?;
         let description = self.describe_request(&request);
         let connection_error = |error: hyper::Error| self.connection_error(&description, Box::new(error));

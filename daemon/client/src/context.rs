@@ -40,10 +40,10 @@ pub struct Context {
     /// scheduler.
     pub file_io_pool: BlockingPool,
     /// Threads that prepare task starts, which may block on an unresponsive file system that a job names.
-    pub start_pool: BlockingPool,
+    pub task_start_pool: BlockingPool,
     /// Threads that remove an exited container's files, of which there may be millions.
     pub cleanup_pool: BlockingPool,
-    /// Threads for API reads, which may block like those of `start_pool`.
+    /// Threads for API reads, which may block like those of `task_start_pool`.
     pub read_pool: BlockingPool,
     /// Threads for incoming disk migrations, so that starts do not wait for them.
     pub import_pool: BlockingPool,
@@ -149,7 +149,7 @@ impl Context {
         let host_environment = host_environment(&config, std::env::vars_os());
         let (file_io_pool, import_pool) =
             (BlockingPool::with_threads(FILE_THREADS), BlockingPool::with_threads(TRANSFER_THREADS));
-        let (start_pool, cleanup_pool, read_pool) = (
+        let (task_start_pool, cleanup_pool, read_pool) = (
             BlockingPool::with_threads(START_THREADS),
             BlockingPool::with_threads(START_THREADS),
             BlockingPool::with_threads(FILE_THREADS),
@@ -163,7 +163,7 @@ impl Context {
             identity,
             runtime,
             file_io_pool,
-            start_pool,
+            task_start_pool,
             cleanup_pool,
             read_pool,
             import_pool,

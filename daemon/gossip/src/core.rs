@@ -41,7 +41,7 @@ use crate::wire::{NameConflict, Request, TagsVersion, decode, encode};
 /// The maximum datagram size, small enough to avoid fragmentation.
 pub const MAX_PACKET_BYTES: usize = 1400;
 /// The size of the packet kind and sequence number that precede foca's bytes.
-pub const ENVELOPE_BYTES: usize = 9;
+pub const PACKET_PREFIX_BYTES: usize = 9;
 const FOCA_PACKET: u8 = 1;
 const NAME_CONFLICT: u8 = 2;
 const ECHO_REQUEST: u8 = 3;
@@ -241,7 +241,7 @@ impl Core {
         if self.leave_state == LeaveState::Left {
             return;
         }
-        match packet.split_first_chunk::<ENVELOPE_BYTES>() {
+        match packet.split_first_chunk::<PACKET_PREFIX_BYTES>() {
             _ if packet.len() > MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD => self.dropped.oversized += 1,
             Some(([FOCA_PACKET, sequence @ ..], data)) => {
                 self.handle_foca_packet(now, u64::from_be_bytes(*sequence), data)
@@ -350,7 +350,7 @@ impl Core {
 
     fn send(&mut self, to: SocketAddr, kind: u8, data: &[u8]) {
         self.sequence += 1;
-        let mut packet = Vec::with_capacity(ENVELOPE_BYTES + data.len());
+        let mut packet = Vec::with_capacity(PACKET_PREFIX_BYTES + data.len());
         packet.push(kind);
         packet.extend_from_slice(&self.sequence.to_be_bytes());
         packet.extend_from_slice(data);
@@ -462,7 +462,7 @@ fn foca_config(timing: &Timing, members: usize) -> foca::Config {
         max_transmissions: NonZeroU8::new(timing.transmissions(members)).unwrap_or(NonZeroU8::MIN),
         suspect_to_down_after: timing.suspicion_timeout(members),
         remove_down_after: Some(timing.reap_timeout),
-        max_packet_size: non_zero(MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD - ENVELOPE_BYTES),
+        max_packet_size: non_zero(MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD - PACKET_PREFIX_BYTES),
         notify_down_members: true,
         // The member list exchange over TCP replaces both.
         periodic_announce: None,

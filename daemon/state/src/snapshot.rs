@@ -29,7 +29,7 @@ use crate::table::services::ServiceKey;
 
 api_struct! {
     /// The first frame. `index_offset` is how far state indexes are ahead of Raft log indexes, `rehearsal_note` is a
-    /// string that only upgrade tests write, and `second_set_index` is the index at which command set 2 was enabled.
+    /// string that only upgrade tests write, and `command_set_2_index` is the index at which command set 2 was enabled.
     pub struct Header {
         pub marker: SharedStr = "Kind",
         pub index: u64 = "Index",
@@ -42,7 +42,7 @@ api_struct! {
         /// The command set that the cluster may use; 0 means the first.
         pub command_set: u32 = "CommandSet",
         pub rehearsal_note: SharedStr = "Rehearsal",
-        pub second_set_index: u64 = "SecondSetIndex",
+        pub command_set_2_index: u64 = "SecondSetIndex",
         pub service_removed_index: u64 = "ServiceRemovedIndex",
         pub acl_bootstrap_index: u64 = "ACLBootstrapIndex",
     }
@@ -53,12 +53,12 @@ api_struct! {
     }
 
     /// A node with the fields that the API does not expose. `generation` is the index of the last change that affects
-    /// whether an allocation fits, and `update_sequence` numbers its newest batch of allocation updates.
+    /// whether an allocation fits, and `last_alloc_update_sequence` numbers its newest batch of allocation updates.
     pub struct StoredNode {
         pub node: Arc<Node> = "Node",
         pub secret: SecretId = "Secret",
         pub generation: u64 = "Generation",
-        pub update_sequence: u64 = "Reported",
+        pub last_alloc_update_sequence: u64 = "Reported",
     }
 
     /// The index of a service's last change. It follows the instances of the service.

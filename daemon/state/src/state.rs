@@ -67,7 +67,7 @@ pub struct State {
     pub(crate) cluster: Option<Arc<ClusterIdSet>>,
     pub(crate) command_set: CommandSet,
     /// The index at which the cluster reached the second command set.
-    pub(crate) second_set_index: u64,
+    pub(crate) command_set_2_index: u64,
     pub(crate) rehearsal_note: SharedStr,
     pub(crate) services: ServiceTable,
     pub(crate) variables: OrdMap<NamespacedKey, Arc<StoredVariable>>,
@@ -113,7 +113,7 @@ impl State {
             root_keys: OrdMap::new(),
             cluster: None,
             command_set: CommandSet::FIRST,
-            second_set_index: 0,
+            command_set_2_index: 0,
             rehearsal_note: SharedStr::default(),
             services: ServiceTable::default(),
             variables: OrdMap::new(),

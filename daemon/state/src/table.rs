@@ -57,7 +57,7 @@ pub(crate) fn id_range(prefix: &str) -> Option<([u8; 16], [u8; 16])> {
 
 /// Reorders sorted items so that inserting them fills a B-tree densely. Sequential inserts would leave every split node
 /// half empty. The first pass inserts every other item, and the second fills the gaps.
-pub(crate) fn dense_insert_order<T>(sorted: &[T]) -> impl Iterator<Item = &T> {
+pub(crate) fn btree_packing_order<T>(sorted: &[T]) -> impl Iterator<Item = &T> {
     sorted.iter().step_by(2).chain(sorted.iter().skip(1).step_by(2))
 }
 
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn dense_insert_order_yields_each_item_once() {
-        assert_eq!(dense_insert_order(&[1, 2, 3, 4, 5]).copied().collect::<Vec<_>>(), [1, 3, 5, 2, 4]);
-        assert_eq!(dense_insert_order::<u8>(&[]).count(), 0);
+        assert_eq!(btree_packing_order(&[1, 2, 3, 4, 5]).copied().collect::<Vec<_>>(), [1, 3, 5, 2, 4]);
+        assert_eq!(btree_packing_order::<u8>(&[]).count(), 0);
     }
 
     #[test]

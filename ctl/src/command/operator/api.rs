@@ -72,7 +72,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     let to_failure = |text: String| Failure::new(format!("Error performing request: {text}"));
     let response =
-        context.client.send_unchecked(request).await.map_err(|error| to_failure(format_error_chain(&error)))?;
+        context.client.send_any_status(request).await.map_err(|error| to_failure(format_error_chain(&error)))?;
     if args.verbose {
         eprintln!("< {:?} {}", response.version(), response.status());
         for (name, value) in response.headers() {

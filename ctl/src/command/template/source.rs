@@ -101,7 +101,7 @@ impl<'a> ApiDataSource<'a> {
 
     /// Reads an object that may not exist. A 404 has an index too, so that its creation can be awaited.
     async fn get<T: DeserializeOwned>(&mut self, request: Request) -> Result<Option<T>, ApiError> {
-        let response = self.client.send_unchecked(request.clone()).await?;
+        let response = self.client.send_any_status(request.clone()).await?;
         let index = ["X-Nomad-Index", "X-Consul-Index"]
             .iter()
             .find_map(|name| response.headers().get(*name))

@@ -180,10 +180,10 @@ async fn attach(
         RestoredNetwork::Intact(_) | RestoredNetwork::Broken => networks.detach(&request.id).await?,
     }
     let resources = current_resources(context, assigned);
-    release_agent_ports(context, &resources).await;
+    close_conflicting_agent_listeners(context, &resources).await;
     let (probed_resources, pool) = match scope {
         NetworkScope::Group => (resources, &context.file_io_pool),
-        NetworkScope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.start_pool),
+        NetworkScope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.task_start_pool),
     };
     if request.mode != Mode::Host {
         let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
@@ -211,7 +211,7 @@ async fn attach(
 }
 
 /// Has the agent close its own DNS or service catalog listener if the allocation holds that port.
-pub async fn release_agent_ports(context: &Context, resources: &AllocatedResources) {
+pub async fn close_conflicting_agent_listeners(context: &Context, resources: &AllocatedResources) {
     let networks = resources.shared.networks.iter().chain(resources.tasks.values().flat_map(|task| &task.networks));
     let network_ports = networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
     let numbers = network_ports.map(|port| port.value).chain(resources.shared.ports.iter().map(|port| port.value));

@@ -162,7 +162,7 @@ impl Core {
     }
 
     pub(super) fn start_sync(&mut self, now: Now) {
-        let present = self.present_members();
+        let present = self.live_peers();
         if !present.is_empty() {
             let to = present[self.rng.random_range(0..present.len())].address;
             self.actions.push(Action::Exchange { to, reason: ExchangeReason::Sync, request: self.digest_request() });
@@ -211,7 +211,7 @@ impl Core {
     }
 
     /// The other members that are alive or leaving.
-    pub fn present_members(&self) -> Vec<Identity> {
+    pub fn live_peers(&self) -> Vec<Identity> {
         let local_name = &self.identity.name;
         let others =
             self.table.records().filter(|record| record.status.is_present() && record.identity.name != *local_name);

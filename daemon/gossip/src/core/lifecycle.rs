@@ -324,7 +324,7 @@ impl Core {
         let name = self.identity.name.clone();
         self.table.set_status(&name, Status::Left, self.monotonic_wall_time(now));
         let local_entry = self.local_entry();
-        let mut candidates = self.present_members();
+        let mut candidates = self.live_peers();
         let mut notifications = Vec::new();
         while notifications.len() < MAX_LEAVE_NOTIFICATIONS && !candidates.is_empty() {
             let peer = candidates.swap_remove(self.rng.random_range(0..candidates.len()));

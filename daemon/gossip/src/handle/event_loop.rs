@@ -207,7 +207,7 @@ impl PeerPersister {
         (self.revision, self.deadline) = (revision, None);
         let peers: Vec<_> = event_loop
             .core
-            .present_members()
+            .live_peers()
             .into_iter()
             .take(persist::MAX_PEERS)
             .map(|identity| identity.address)

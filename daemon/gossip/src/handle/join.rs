@@ -90,7 +90,7 @@ pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
             }
         }
         backoff.sleep().await;
-        if shared.with_core(|core, _| !core.present_members().is_empty()).await != Some(false) {
+        if shared.with_core(|core, _| !core.live_peers().is_empty()).await != Some(false) {
             return;
         }
     }

@@ -25,10 +25,8 @@ pub async fn run_on_all_members(
 ) -> Result<KeyringReport, KeyringError> {
     let keyring = shared.keyring.clone().ok_or(KeyringError::NoKeyring)?;
     validate(&keyring, &operation)?;
-    let (sender, peers) = shared
-        .with_core(|core, _| (core.identity().clone(), core.present_members()))
-        .await
-        .ok_or(KeyringError::Stopped)?;
+    let (sender, peers) =
+        shared.with_core(|core, _| (core.identity().clone(), core.live_peers())).await.ok_or(KeyringError::Stopped)?;
     if let KeyOperation::Use { key } = &operation {
         let key = GossipKey::from_base64(&key.0)?;
         for (peer, result) in send_to_members(shared, &sender, peers.clone(), &KeyOperation::List {}).await {

@@ -13,7 +13,7 @@ use nomadd_model::{NodeId, Time};
 use super::LocalHost;
 use crate::Timing;
 use crate::codec::Codec;
-use crate::core::{Action, Core, ENVELOPE_BYTES, ExchangeReason, Now};
+use crate::core::{Action, Core, ExchangeReason, Now, PACKET_PREFIX_BYTES};
 use crate::identity::Identity;
 use crate::seal::ENCRYPTION_OVERHEAD;
 use crate::wire::{Entry, Request, Response, State, encode};
@@ -63,7 +63,7 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
             bytes += if monotonic >= WARM_UP { 2 * size } else { 0 };
         }
     }
-    (core.present_members().len() + 1 == members as usize).then(|| bytes as f64 / MEASUREMENT_PERIOD.as_secs_f64())
+    (core.live_peers().len() + 1 == members as usize).then(|| bytes as f64 / MEASUREMENT_PERIOD.as_secs_f64())
 }
 
 fn entry(number: u32) -> Entry {
@@ -85,7 +85,7 @@ fn entry(number: u32) -> Entry {
 fn acknowledge(packet: &[u8], sequence: u64) -> Option<Vec<u8>> {
     let mut codec = Codec::default();
     let Header { src, dst, message: Message::Ping(number), .. } =
-        codec.decode_header(packet.get(ENVELOPE_BYTES..)?).ok()?
+        codec.decode_header(packet.get(PACKET_PREFIX_BYTES..)?).ok()?
     else {
         return None;
     };

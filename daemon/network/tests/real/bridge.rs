@@ -165,7 +165,7 @@ fn next_agent_restores_networks_and_removes_unused_ones() {
         network_request.ports = vec![port_mapping(28_081, 81)];
         let attachment = old_agent.attach(&network_request).await.unwrap();
         old_agent.attach(&request("gone", Mode::Bridge)).await.unwrap();
-        old_agent.attach(&request("lonely", Mode::None)).await.unwrap();
+        old_agent.attach(&request("unused", Mode::None)).await.unwrap();
         drop(old_agent);
 
         let new_agent = test_host.networks(test_host.config());
@@ -176,7 +176,7 @@ fn next_agent_restores_networks_and_removes_unused_ones() {
         let ((), restored) = tokio::join!(new_agent.remove_unused(ids), async { new_agent.restore("kept") });
         assert_eq!(restored, RestoredNetwork::Intact(attachment.clone()));
         assert_eq!(new_agent.restore("gone"), RestoredNetwork::NotFound);
-        assert_eq!(new_agent.restore("lonely"), RestoredNetwork::NotFound);
+        assert_eq!(new_agent.restore("unused"), RestoredNetwork::NotFound);
         assert_eq!(new_agent.active("kept").as_ref(), Some(&attachment));
         assert_eq!(new_agent.ports("kept"), network_request.ports);
         let _greeter = Greeter::start(attachment.namespace.as_ref().unwrap(), 81, "still");

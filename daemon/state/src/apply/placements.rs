@@ -1,7 +1,7 @@
 //! Writes the new allocations of a committed plan in bulk, visiting each table and record once, in key order.
 //!
 //! A plan can place a thousand allocations while a snapshot is held, and every B-tree leaf that it touches is then
-//! copied. `dense_insert_order` reorders inserts so that they leave the leaves full.
+//! copied. `btree_packing_order` reorders inserts so that they leave the leaves full.
 //!
 //! A record is everything stored under one job or node ID. A node's generation is the index of the last change that
 //! affects what fits on it. A pin keeps a job version stored while allocations refer to it.
@@ -18,7 +18,7 @@ use super::Applier;
 use super::versions;
 use crate::event::{EventKind, Subject};
 use crate::key::NamespacedKey;
-use crate::table::dense_insert_order;
+use crate::table::btree_packing_order;
 use crate::usage::ComparableResources;
 use crate::watch::WatchKey;
 
@@ -58,14 +58,14 @@ impl Applier<'_> {
             self.emit_event(EventKind::PlanResult, Subject::Allocation(id));
             allocations.push((id, allocation));
         }
-        self.state.allocations.extend(dense_insert_order(&allocations).cloned());
-        for pending in dense_insert_order(placed) {
+        self.state.allocations.extend(btree_packing_order(&allocations).cloned());
+        for pending in btree_packing_order(placed) {
             self.state.allocations_by_job.insert((record_id, pending.placement.id));
         }
-        for pending in dense_insert_order(placed) {
+        for pending in btree_packing_order(placed) {
             self.state.allocations_by_evaluation.insert((plan.eval_id, pending.placement.id));
         }
-        for pending in dense_insert_order(placed).filter(|pending| pending.placement.deployment_id.is_some()) {
+        for pending in btree_packing_order(placed).filter(|pending| pending.placement.deployment_id.is_some()) {
             let placement = pending.placement;
             self.state.allocations_by_deployment.insert((placement.deployment_id, placement.id));
         }

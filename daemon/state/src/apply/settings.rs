@@ -199,7 +199,7 @@ impl Applier<'_> {
     pub(crate) fn command_set_raise(&mut self, command: &CommandSetRaise) -> Response {
         let set = CommandSet::from_number(command.set);
         if self.state.command_set < CommandSet::SECOND && set >= CommandSet::SECOND {
-            self.state.second_set_index = self.index;
+            self.state.command_set_2_index = self.index;
         }
         self.state.command_set = self.state.command_set.max(set);
         self.ok()

@@ -21,7 +21,7 @@ use crate::apply::{is_live, pin_job_version};
 use crate::command::CommandSet;
 use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::state::State;
-use crate::table::dense_insert_order;
+use crate::table::btree_packing_order;
 use crate::table::host_volumes::sticky_key;
 use crate::table::jobs::{JobRecord, VersionPin};
 use crate::table::nodes::NodeRecord;
@@ -119,7 +119,7 @@ impl StateBuilder {
         state.cluster = header.cluster.map(Arc::new);
         state.command_set = CommandSet::from_number(header.command_set);
         state.rehearsal_note = header.rehearsal_note;
-        state.second_set_index = header.second_set_index;
+        state.command_set_2_index = header.command_set_2_index;
         state.services.removed_index = header.service_removed_index;
         state.acl.bootstrap_index = header.acl_bootstrap_index;
         Ok(Self {
@@ -154,13 +154,13 @@ impl StateBuilder {
             FrameValue::RootKey(key) => {
                 self.state.root_keys.insert(key.meta.key_id, Arc::new(key));
             }
-            FrameValue::Node(StoredNode { node, secret, generation, update_sequence }) => {
+            FrameValue::Node(StoredNode { node, secret, generation, last_alloc_update_sequence }) => {
                 let capacity = Arc::new(Capacity::from_node(&node));
                 let id = node.id;
                 let record = NodeRecord { node, capacity, usage: NodeUsage::default(), secret, generation };
                 self.state.nodes.insert(id, Arc::new(record));
-                if update_sequence > 0 {
-                    self.state.update_sequences.insert(id, update_sequence);
+                if last_alloc_update_sequence > 0 {
+                    self.state.update_sequences.insert(id, last_alloc_update_sequence);
                 }
             }
             FrameValue::Job(job) => self.start_job(job),
@@ -319,16 +319,16 @@ impl StateBuilder {
     fn index_job_allocations(&mut self, record_id: u64) {
         let (state, allocations) = (&mut self.state, &mut self.job_allocations);
         allocations.sort_unstable_by_key(|allocation| allocation.id);
-        state.allocations_by_job.extend(dense_insert_order(allocations).map(|allocation| (record_id, allocation.id)));
+        state.allocations_by_job.extend(btree_packing_order(allocations).map(|allocation| (record_id, allocation.id)));
         allocations.sort_unstable_by_key(|allocation| (allocation.eval_id, allocation.id));
         state
             .allocations_by_evaluation
-            .extend(dense_insert_order(allocations).map(|allocation| (allocation.eval_id, allocation.id)));
+            .extend(btree_packing_order(allocations).map(|allocation| (allocation.eval_id, allocation.id)));
         allocations.retain(|allocation| allocation.deployment_id.is_some());
         allocations.sort_unstable_by_key(|allocation| (allocation.deployment_id, allocation.id));
         state
             .allocations_by_deployment
-            .extend(dense_insert_order(allocations).map(|allocation| (allocation.deployment_id, allocation.id)));
+            .extend(btree_packing_order(allocations).map(|allocation| (allocation.deployment_id, allocation.id)));
         allocations.clear();
     }
 
@@ -340,12 +340,12 @@ impl StateBuilder {
         if allocations.windows(2).any(|pair| pair[0].0 == pair[1].0) {
             return Err("duplicate allocation");
         }
-        self.state.allocations.extend(dense_insert_order(&allocations).cloned());
+        self.state.allocations.extend(btree_packing_order(&allocations).cloned());
         drop(allocations);
         node_allocations.sort_unstable_by_key(|(node, id, _)| (*node, *id));
         for on_node in node_allocations.chunk_by(|left, right| left.0 == right.0) {
             let Some((node, ..)) = on_node.first() else { continue };
-            self.state.add_to_node_index(*node, dense_insert_order(on_node).map(|(_, id, _)| *id));
+            self.state.add_to_node_index(*node, btree_packing_order(on_node).map(|(_, id, _)| *id));
             let Some(record) = self.state.nodes.get_mut(node) else { continue };
             let usage = &mut Arc::make_mut(record).usage;
             on_node

@@ -43,7 +43,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         root_keys,
         cluster,
         command_set,
-        second_set_index,
+        command_set_2_index,
         rehearsal_note,
         // The instances are written in the order of `by_name`, so that the reader can share fields between adjacent
         // ones.
@@ -87,7 +87,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         cluster: cluster.as_deref().cloned(),
         command_set: if *command_set == CommandSet::FIRST { 0 } else { command_set.number() },
         rehearsal_note: rehearsal_note.clone(),
-        second_set_index: *second_set_index,
+        command_set_2_index: *command_set_2_index,
         service_removed_index: *removed_index,
         acl_bootstrap_index: *bootstrap_index,
     };
@@ -97,8 +97,9 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     node_pools.values().try_for_each(|pool| frames.write(FrameKind::NodePool, &**pool))?;
     root_keys.values().try_for_each(|key| frames.write(FrameKind::RootKey, &**key))?;
     for (id, record) in nodes {
-        let (node, update_sequence) = (record.node.clone(), update_sequences.get(id).copied().unwrap_or(0));
-        let node = StoredNode { node, secret: record.secret, generation: record.generation, update_sequence };
+        let (node, last_alloc_update_sequence) = (record.node.clone(), update_sequences.get(id).copied().unwrap_or(0));
+        let node =
+            StoredNode { node, secret: record.secret, generation: record.generation, last_alloc_update_sequence };
         frames.write(FrameKind::Node, &node)?;
     }
     for (key, record) in jobs {

@@ -104,7 +104,7 @@ impl State {
     /// cluster reached the second command set were admitted for clients that advertise none.
     pub fn requires_features(&self, job: &Job) -> bool {
         // A version that is only being planned has no index yet.
-        let predates_second_set = (1..self.second_set_index).contains(&job.job_modify_index);
+        let predates_second_set = (1..self.command_set_2_index).contains(&job.job_modify_index);
         self.command_set >= CommandSet::SECOND && !predates_second_set
     }
     /// The note of the last `Rehearsal` command, which exists only for upgrade tests.

@@ -53,7 +53,7 @@ pub async fn start(
     let (pool_context, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
     warnings.extend(context.drivers.warnings(&driver, &task));
     let (directory, task_name) = (shared.directory.clone(), name.clone());
-    let prepared = context.start_pool.run(move || {
+    let prepared = context.task_start_pool.run(move || {
         let launch_spec = pool_context.drivers.prepare(&driver, task)?;
         let chowned =
             directory_owner(&launch_spec).map_or(Ok(()), |owner| directory.chown_task_dirs(&task_name, owner));

@@ -40,14 +40,14 @@ impl TaskHook for PortsHook {
         }
         let (resources, node, id) =
             (network::current_resources(context, &assigned), context.node(), task.alloc().id().to_string());
-        network::release_agent_ports(context, &resources).await;
+        network::close_conflicting_agent_listeners(context, &resources).await;
         let probe = move || {
             (
                 network::port_conflict(&resources, &id, &node, &[Protocol::Tcp]),
                 network::udp_port_conflict(&resources, &id),
             )
         };
-        match context.start_pool.run(probe).await {
+        match context.task_start_pool.run(probe).await {
             // A sibling task may have bound the port, since a process started through `su` or `docker run` cannot be
             // traced to its allocation.
             Ok((Some(tcp_conflict), _)) if !task.alloc().has_running_tasks() => {

@@ -34,7 +34,7 @@ impl TaskHook for ValidateHook {
         if let Some(user) = task.user() {
             let (context, driver) = (Arc::clone(&self.0), definition.driver.clone());
             let denied =
-                self.0.start_pool.run(move || context.config.denies_user(&driver, &user).then_some(user)).await;
+                self.0.task_start_pool.run(move || context.config.denies_user(&driver, &user).then_some(user)).await;
             if let Ok(Some(user)) = denied {
                 let message = format!(
                     "running as user {user:?} is disallowed for driver {:?} (client.options of the node: user.denylist, user.checked_drivers)",
