@@ -128,6 +128,8 @@ async fn full_disk_without_rotated_files_drops_and_counts_whole_lines() {
     let mut warnings = handle.warnings();
     crate::support::with_timeout(warnings.changed()).await.unwrap();
     assert!(warnings.borrow().log_loss.lines > 0);
+    // Free the space first: unlinking hides the name, which the task polls, before it releases the pages.
+    fs::write(&filler, "").unwrap();
     fs::remove_file(&filler).unwrap();
     let status = wait_for_exit(&handle).await;
     let text = host.stdout("web");
