@@ -1,11 +1,17 @@
 //! Pure lookups in an `AssignedAllocation`: an allocation with its job, as the servers sent it to this node.
 
-use nomadd_model::{Job, Task, TaskGroup};
+use nomadd_model::{ClientStatus, Job, Task, TaskGroup, Time};
 use nomadd_rpc::AssignedAllocation;
 
 /// Whether the allocation is an unpromoted canary.
 pub fn is_canary(assigned: &AssignedAllocation) -> bool {
     assigned.allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
+}
+
+/// When the servers last marked the allocation `unknown` because its node was disconnected.
+pub fn last_disconnect_time(assigned: &AssignedAllocation) -> Option<Time> {
+    let mut history = assigned.allocation.alloc_states.iter();
+    history.rfind(|state| state.value == ClientStatus::Unknown.as_str()).map(|state| state.time)
 }
 
 /// A task of an allocation's group.

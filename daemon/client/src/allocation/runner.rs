@@ -30,6 +30,7 @@ use nomadd_supervisor::TaskHandleId;
 use nomadd_text::error_chain;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::allocation::assignment::last_disconnect_time;
 use crate::allocation::rules::{GroupRules, HealthPurpose, group_task_rules};
 use crate::allocation::shared::{
     RequestError, RestartRequest, RunnerMessage, SharedAllocState, UpdateKind, is_canary, job_and_group,
@@ -415,8 +416,12 @@ impl AllocRunner {
         if update_kind == UpdateKind::Resync && server_is_stale {
             self.last_reported = None;
         }
-        if server_status == ClientStatus::Unknown {
+        // The status alone would miss a disconnect: this node's first update may replace `unknown` before the servers
+        // send the allocation.
+        if last_disconnect_time(&self.assigned) > last_disconnect_time(&previous) {
             self.handle_input(AllocationInput::Reconnected);
+        }
+        if server_status == ClientStatus::Unknown {
             self.last_reported = None;
         }
         if self.state_machine.is_suspended() && server_status.is_terminal() {

@@ -9,7 +9,7 @@ use crate::support::{
     FakeServer, TempDir, TestAgent, allocation, allocation_with, event_messages, script_task, wait_until,
 };
 use nomadd_client::{HostVolume, RequestError};
-use nomadd_model::{ClientStatus, DeploymentId, Duration, JobType, Time, UpdateStrategy};
+use nomadd_model::{AllocState, ClientStatus, DeploymentId, Duration, JobType, Time, UpdateStrategy};
 use nomadd_rpc::AllocationUpdate;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,6 +50,31 @@ async fn a_terminal_status_is_resent_to_servers_that_lost_it() {
     let resent = server.updates(id).pop().unwrap();
     assert_eq!(resent.client_status, ClientStatus::Failed);
     assert!(event_messages(&resent, "t").contains(&"Exit Code: 3".to_owned()));
+    agent.crash().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_disconnect_gives_one_reconnected_event() {
+    let (server, dir) = (FakeServer::new(), TempDir::new());
+    let agent = TestAgent::start(&server, &dir).await;
+    let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
+    server.wait_status(id, ClientStatus::Running).await;
+    let event_count = |update: &AllocationUpdate| {
+        event_messages(update, "web").iter().filter(|message| *message == "Client reconnected").count()
+    };
+    // With `Running`, the node's first update reached the servers before they sent the allocation.
+    for (disconnect_count, status) in [(1, ClientStatus::Unknown), (2, ClientStatus::Running)] {
+        server.change(id, |allocation| {
+            let time = Time(i64::try_from(disconnect_count).unwrap());
+            allocation.alloc_states.push(AllocState { value: "unknown".into(), time, ..AllocState::default() });
+            allocation.client_status = status;
+        });
+        server.wait(id, "a Reconnected event", |update| event_count(update) == disconnect_count).await;
+    }
+    agent.crash().await;
+    let agent = TestAgent::start(&server, &dir).await;
+    server.stop(id);
+    assert_eq!(event_count(&server.wait_status(id, ClientStatus::Complete).await), 2);
     agent.crash().await;
 }
 
