@@ -1,6 +1,6 @@
 //! The pagination flags, and the hint that shows how to get the next page.
 
-use nomadd_api::ListOptions;
+use nomadd_api::{ListOptions, Request};
 
 use crate::context::Context;
 use crate::failure::program_name;
@@ -11,7 +11,7 @@ use crate::text::shell_quote;
 pub struct PageFlags {
     /// Maximum number of results per page
     #[arg(long, value_name = "COUNT")]
-    per_page: Option<u64>,
+    pub per_page: Option<u64>,
     /// Token of the page to show, as printed with the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
@@ -21,6 +21,12 @@ impl PageFlags {
     /// Returns the list options that request this page.
     pub fn options(&self) -> ListOptions {
         ListOptions { per_page: self.per_page, next_token: self.page_token.clone(), ..ListOptions::default() }
+    }
+
+    /// Adds the query parameters that request this page.
+    pub fn apply_to(&self, request: Request) -> Request {
+        let per_page = self.per_page.map(|count| count.to_string()).unwrap_or_default();
+        request.query("per_page", per_page).query("next_token", &self.page_token)
     }
 }
 

@@ -4,7 +4,7 @@ use nomadd_api::{ApiError, Request};
 use nomadd_model::Evaluation;
 use serde_json::Value;
 
-use crate::command::page;
+use crate::command::page::{self, PageFlags};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::hint;
@@ -25,12 +25,8 @@ pub struct Args {
     /// Filter the results with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
-    /// Maximum number of results per page
-    #[arg(long, value_name = "COUNT")]
-    per_page: Option<u64>,
-    /// Token of the page to show, as printed with the previous page
-    #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
-    page_token: String,
+    #[command(flatten)]
+    page: PageFlags,
     /// Show full IDs
     #[arg(long)]
     verbose: bool,
@@ -44,9 +40,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("reverse", "true")
         .query("job", &args.job)
         .query("status", &args.status)
-        .query("filter", &args.filter)
-        .query("per_page", args.per_page.map(|count| count.to_string()).unwrap_or_default())
-        .query("next_token", &args.page_token);
+        .query("filter", &args.filter);
+    let request = args.page.apply_to(request);
     let to_failure = |error: ApiError| Failure::request("querying evaluations", &error);
     let response = context.client.call::<Value>(request).await.map_err(to_failure)?;
     if let Some(text) = args.output.render_with_omitted_fields(&response.value, Evaluation::complete)? {
@@ -61,7 +56,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         false => println!("{}", format_table(&evaluations, IdLength::from_verbose(args.verbose))),
     }
     let flags = [("job", args.job.as_str()), ("status", &args.status), ("filter", &args.filter)];
-    page::print_next_page_command("eval list", &flags, args.per_page, &response.meta.next_token, &context);
+    page::print_next_page_command("eval list", &flags, args.page.per_page, &response.meta.next_token, &context);
     hint::print_web_ui_link(&context, "evaluations", "/evaluations").await;
     Ok(0)
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::list::{self, Columns};
-use crate::command::page;
+use crate::command::page::{self, PageFlags};
 use crate::command::{arguments, job};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -53,24 +53,6 @@ pub struct ShowArgs {
     page: PageFlags,
     #[command(flatten)]
     output: Output,
-}
-
-/// The pagination flags.
-#[derive(Debug, Default, clap::Args)]
-pub struct PageFlags {
-    /// Maximum number of results per page
-    #[arg(long, value_name = "COUNT")]
-    per_page: Option<u64>,
-    /// Token of the page to show, as printed with the previous page
-    #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
-    page_token: String,
-}
-
-impl PageFlags {
-    fn apply_to(&self, request: Request) -> Request {
-        let per_page = self.per_page.map(|count| count.to_string()).unwrap_or_default();
-        request.query("per_page", per_page).query("next_token", &self.page_token)
-    }
 }
 
 /// Arguments of `node pool list`.

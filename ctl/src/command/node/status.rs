@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::list::{self, Columns};
 use crate::command::find;
-use crate::command::page;
+use crate::command::page::{self, PageFlags};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::hint;
@@ -39,12 +39,8 @@ pub struct Args {
     /// Show full IDs, drivers, attributes and metadata
     #[arg(long)]
     verbose: bool,
-    /// Maximum number of nodes per page
-    #[arg(long, value_name = "COUNT")]
-    per_page: Option<u64>,
-    /// Token of the page to show, as printed with the previous page
-    #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
-    page_token: String,
+    #[command(flatten)]
+    page: PageFlags,
     /// Filter the list with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
@@ -92,8 +88,7 @@ pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &C
         allocs: false,
         short: false,
         verbose,
-        per_page: None,
-        page_token: String::new(),
+        page: PageFlags::default(),
         filter: String::new(),
         os: false,
         quiet: false,
@@ -103,11 +98,9 @@ pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &C
 }
 
 async fn show_all(args: &Args, context: &Context) -> CommandResult {
-    let request = Request::get("/v1/nodes")
-        .query("os", if args.os { "true" } else { "" })
-        .query("filter", &args.filter)
-        .query("per_page", args.per_page.map(|count| count.to_string()).unwrap_or_default())
-        .query("next_token", &args.page_token);
+    let request =
+        Request::get("/v1/nodes").query("os", if args.os { "true" } else { "" }).query("filter", &args.filter);
+    let request = args.page.apply_to(request);
     let to_failure = |error: &ApiError| Failure::request("querying node status", error);
     let mut response = context.client.call::<Value>(request).await.map_err(|error| to_failure(&error))?;
     sort_json_newest_first(&mut response.value);
@@ -138,7 +131,7 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
     page::print_next_page_command(
         "node status",
         &[("filter", &args.filter)],
-        args.per_page,
+        args.page.per_page,
         &response.meta.next_token,
         context,
     );
