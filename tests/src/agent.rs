@@ -308,7 +308,13 @@ impl Drop for Agent {
             let _status = child.wait();
         }
         // The tasks of an agent without `-dev` outlive it, so kill those whose allocation is in this directory.
-        for pid in crate::process::pids_with_environment(&self.directory.path().display().to_string()) {
+        let mut pids = crate::process::pids_with_environment(&self.directory.path().display().to_string());
+        // An isolated task's environment has no host path, so it is found as the child of its executor.
+        for executor in crate::process::pids_with_open_file(&self.directory.path().join("data/client/allocations")) {
+            pids.extend(crate::process::children(executor));
+            pids.push(executor);
+        }
+        for pid in pids {
             let _ignored = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
         }
         // Mounts of remaining allocations would prevent the removal of the directory.

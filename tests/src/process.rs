@@ -21,6 +21,15 @@ pub fn pids_with_environment(text: &str) -> Vec<u32> {
     all_pids().into_iter().filter(|pid| *pid != std::process::id()).filter(contains).collect()
 }
 
+/// Processes that have a file or directory below `directory` open.
+pub fn pids_with_open_file(directory: &Path) -> Vec<u32> {
+    let has_open_file = |pid: &u32| {
+        let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok()).any(|path| path.starts_with(directory))
+    };
+    all_pids().into_iter().filter(|pid| *pid != std::process::id()).filter(has_open_file).collect()
+}
+
 /// Whether a file contains these bytes.
 pub fn file_contains(path: &Path, needle: &[u8]) -> bool {
     let bytes = std::fs::read(path).unwrap_or_default();
