@@ -32,7 +32,7 @@ pub fn command_tree() -> clap::Command {
 
 /// Runs the command.
 pub fn run(arguments: Vec<String>) -> ExitCode {
-    // nomadd implements `agent` and `config`.
+    // The `nomadd` binary implements `agent` and `config`, so these commands are passed to it.
     if let [_, command, rest @ ..] = arguments.as_slice()
         && matches!(command.as_str(), "agent" | "config")
     {
@@ -213,7 +213,7 @@ fn replace_suggestion(error: &mut clap::Error, arguments: &[String]) {
     }
 }
 
-/// Names the feature behind a Nomad command group that is not implemented. The API reports the same for its routes.
+/// Names the feature behind a top-level Nomad command that is not implemented. The API reports the same for its routes.
 fn unsupported_feature(group: &str) -> Option<&'static str> {
     match group {
         "quota" => Some("quotas"),

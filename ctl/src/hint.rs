@@ -1,4 +1,4 @@
-//! Links to the web UI on standard error, and the `-ui` flag that opens them.
+//! Links to the web UI on standard error, which Nomad calls CLI hints, and the `-ui` flag that opens them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -207,7 +207,7 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
         "direct" => SupervisorChoice::Direct,
         _ => SupervisorChoice::Auto,
     };
-    // `config_check` reports the warnings.
+    // The warnings of this call are dropped here, because the `config_check` module reports them.
     driver_config::apply(config, &mut client.drivers)?;
     client.options = settings.options.clone();
     client.gc = GcConfig {

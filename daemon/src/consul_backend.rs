@@ -1,7 +1,7 @@
 //! Gives the Consul-compatible API its access control and its key-value store.
 //!
-//! The catalog comes from the agent's cache of server data and is filtered here by the caller's token. Keys go to a
-//! server, which checks the token. A grant is the set of permissions that a token resolves to.
+//! The catalog comes from the agent's cache of server data and is filtered here by the caller's token. Key-value
+//! requests go to a server, which checks the token. A grant is the set of permissions that a token resolves to.
 
 use std::sync::Arc;
 use std::time::Duration;

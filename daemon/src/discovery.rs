@@ -166,7 +166,7 @@ impl ReleasePorts for SharedListeners {
 #[async_trait]
 impl Source for LocalSource {
     async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
-        // A server that has not caught up would deny services that exist.
+        // A server that has not caught up with the leader would report existing services as missing.
         self.0.catch_up().await.map_err(SourceError::new)?;
         let next = |mut subscription: Subscription| async move { Some((Ok(subscription.next().await), subscription)) };
         Ok(futures_util::stream::unfold(Subscription::new(self.0.clone(), key.clone()), next).boxed())

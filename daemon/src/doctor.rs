@@ -14,13 +14,13 @@ use std::process::ExitCode;
 
 pub use report::Format;
 
-/// The configuration directory of the packages.
+/// The configuration directory that nomadd's OS packages install.
 const DEFAULT_CONFIG_DIR: &str = "/etc/nomad.d";
 
 /// The options of `nomadd doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// The agent's configuration files and directories; the packages' directory if empty.
+    /// The agent's configuration files and directories; `DEFAULT_CONFIG_DIR` if empty.
     pub files: Vec<PathBuf>,
     /// The output format.
     pub format: Format,

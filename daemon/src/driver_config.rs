@@ -8,7 +8,7 @@ use nomadd_driver::DriverConfig;
 use nomadd_driver::registry::{DriverFilter, DriverState};
 use serde_json::Value;
 
-/// The `plugin` block names of the container driver, which replaces both of Nomad's.
+/// The `plugin` block names of the container driver, which replaces Nomad's docker and podman drivers.
 const CONTAINER_PLUGINS: [&str; 4] = ["docker", "oci", "podman", "nomad-driver-podman"];
 /// The `plugin` block names of the other drivers.
 const PROCESS_PLUGINS: [&str; 5] = ["raw_exec", "exec", "java", "qemu", "mock_driver"];

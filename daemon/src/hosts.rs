@@ -32,9 +32,10 @@ use crate::roles::{ClientRole, ServerRole};
 /// free port.
 const DEFAULT_PORT: u16 = 4649;
 const DEFAULT_HTTP_PORT: u16 = 4646;
-/// How often a server checks for changed keys.
+/// How often a server checks whether the pool's credentials have changed.
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(1);
-/// After its first seconds, a server searches for unknown members once per this many intervals.
+/// After its first seconds, a server refreshes its seeds, to find unknown members, once per this many
+/// `CREDENTIALS_INTERVAL`s.
 const RESEED_TICKS: u64 = 10;
 const MIN_JOIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(60);

@@ -65,8 +65,8 @@ pub fn with_port(address: &str, port: u16) -> String {
     }
 }
 
-/// Joins `start_join` once. Reaching no server is an error, unless the list names this server, which may be the first
-/// to start.
+/// Tries the addresses of the `start_join` setting once. Reaching no server is an error, unless the list names this
+/// server, which may be the first to start.
 pub async fn start_join(gossip: &Gossip, join: &Join, port: u16) -> anyhow::Result<()> {
     if join.start.is_empty() {
         return Ok(());

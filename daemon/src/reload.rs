@@ -25,7 +25,7 @@ const RELOADABLE_KEYS: [&str; 7] = [
 pub struct Reloader {
     /// The files and flags to load.
     pub options: Options,
-    /// The raw configuration at start-up.
+    /// The merged keys and values at start-up, before decoding.
     pub initial_raw: RawConfig,
     /// The configuration in use.
     pub config: Config,

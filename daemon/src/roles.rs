@@ -78,7 +78,7 @@ impl ServerRole {
         raft_config.command_set = supported_command_set();
         component_config::apply_raft_limits(config, &mut raft_config.limits);
         let (raft, recovered) = Raft::open(raft_config).await.context("cannot open the Raft log")?;
-        // Bind after opening the log, so that a second agent on the same data directory gets the clearer error.
+        // Bind after opening the Raft log, so that a second agent on the same data directory gets the clearer error.
         let listeners = listen(config).await?;
         let id = raft.id().to_string();
         let mut server_config = component_config::server(config, name, &id, dirs.server.clone());
@@ -235,7 +235,7 @@ fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runt
 }
 
 /// Keeps the client on the local server, and fails over to the others while that one is unavailable because of a full
-/// disk, a lost log or a partition.
+/// disk, a lost Raft log or a partition.
 async fn failover_loop(servers: ServerList, server: Server) {
     let (mut last_healthy, mut failed_over) = (Instant::now(), false);
     loop {
@@ -258,7 +258,7 @@ async fn failover_loop(servers: ServerList, server: Server) {
 }
 
 /// The RPC addresses of the cluster's other servers. Gossip may include servers of another cluster, so it is used only
-/// by a server without a log.
+/// by a server without a Raft log.
 fn peer_servers(server: &Server) -> Vec<String> {
     let members = server.raft().configuration().members.into_iter();
     let mut addresses: Vec<String> = members.map(|member| member.server.address).collect();

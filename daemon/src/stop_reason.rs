@@ -13,7 +13,7 @@ use tokio::process::Command;
 use crate::sd_notify;
 
 /// The timeout of the query. systemd may be busy stopping hundreds of units, and without its response tasks are killed
-/// in no order.
+/// in an arbitrary order.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much time the rest of the shutdown gets after the query.
 const REMAINING_STOP_TIME: Duration = Duration::from_secs(30);

@@ -24,7 +24,8 @@ impl Registry {
         Self::start_at(format!("127.0.0.1:{}", free_port()), None).await
     }
 
-    /// Starts a registry in the network namespace of a test host, for the agents there.
+    /// Starts a registry in the network namespace of a lab host (a machine emulated with Linux namespaces), for the
+    /// agents there.
     pub async fn start_in(netns: PathBuf) -> Self {
         Self::start_at("127.0.0.1:5000".to_owned(), Some(netns)).await
     }
@@ -160,7 +161,7 @@ fn extend_config(layout: &Path, extensions: &serde_json::Map<String, Value>) {
     std::fs::write(path, index.to_string()).expect("the layout is writable");
 }
 
-/// A command in the network namespace of a test host, or in this machine's.
+/// A command in the network namespace of a lab host, or in this machine's.
 fn command_in_netns(program: &str, netns: Option<&Path>) -> Command {
     let Some(netns) = netns else { return Command::new(program) };
     let mut command = Command::new("nsenter");

@@ -1,7 +1,8 @@
 //! The test harness: agents of the real binaries on free ports, nomadctl, and waiting for conditions.
 //!
-//! `lab` provides test hosts in Linux namespaces on a private bridge, `simulation` provides simulated nodes for load
-//! tests, and `vm` provides virtual machines.
+//! `lab` provides isolated hosts, each a set of Linux namespaces on a private bridge, and `hosts` provides lighter ones
+//! that only have their own network namespace. `simulation` provides simulated nodes for load tests, and `vm` provides
+//! virtual machines.
 
 #![expect(clippy::expect_used, reason = "a harness error fails the test")]
 

@@ -1,4 +1,5 @@
-//! Lists the keys of an API response that may be absent, so that `-t` can tell them from misspelt fields.
+//! Lists the keys of an API response that may be absent, so that output templates (the `-t` flag) can tell them from
+//! misspelt fields.
 
 use nomadd_model as model;
 use serde_json::{Map, Value};

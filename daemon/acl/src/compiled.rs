@@ -1,7 +1,8 @@
 //! The merged rules of all policies of a token, and the permission checks on them.
 //!
-//! Rules with the same label are merged, and `deny` among them wins. Then one label applies: the exact name, or else
-//! the matching glob with the most literal characters. Rules with different labels are never merged.
+//! A rule's label is the name or glob of its block, as in `namespace "prod-*"`. Rules with the same label are merged,
+//! and `deny` among them wins. Then one label applies: the exact name, or else the matching glob with the most literal
+//! characters. Rules with different labels are never merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Parses the rules of one policy, in HCL or JSON. Unknown keys and values are rejected with their line and column.
 //!
-//! `data` parses both syntaxes into one syntax tree, whose values are `Node`s.
+//! `nomadd_hcl::data` parses both syntaxes into one syntax tree, whose values are `Node`s.
 
 use std::collections::BTreeMap;
 

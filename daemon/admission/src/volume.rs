@@ -1,6 +1,6 @@
 //! Validates a group's volumes, its tasks' volume mounts, and `csi_plugin` blocks.
 //!
-//! A volume is *indexed* if its source contains `${NOMAD_ALLOC_INDEX}`, which gives each allocation its own volume.
+//! A source that contains `${NOMAD_ALLOC_INDEX}` gives each allocation its own volume.
 
 use std::path::Path;
 

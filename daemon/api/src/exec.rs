@@ -17,7 +17,7 @@ api_struct! {
         pub stdin: Option<ExecData> = "stdin" [omit_empty],
         pub tty_size: Option<ExecSize> = "tty_size" [omit_empty],
     }
-    /// A chunk of a stream, or its end.
+    /// A chunk of stdin, stdout or stderr, or its end.
     pub struct ExecData {
         pub data: Base64 = "data" [omit_empty],
         pub close: bool = "close" [omit_empty],

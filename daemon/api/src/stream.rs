@@ -11,7 +11,7 @@ use crate::error::ApiError;
 /// The largest frame or line, in bytes.
 const MAX_FRAME_BYTES: usize = 16 << 20;
 
-/// A stream of frames (`fs/logs`, `fs/stream`, `agent/monitor`). Heartbeats are skipped.
+/// A stream of frames (`fs/logs`, `fs/stream`, `agent/monitor`). Heartbeats, which are empty frames, are skipped.
 #[derive(Debug)]
 pub struct Frames {
     body: Incoming,

@@ -10,7 +10,7 @@ use crate::allocation::state_machine::StoredRunnerState;
 use crate::identity;
 use crate::metadata::MetadataChanges;
 use crate::services::registry::{SavedCheck, SavedChecks};
-use crate::store::{HookKey, Store, StoredAllocation as Restored};
+use crate::store::{HookKey, Store, StoredAllocation};
 use crate::testing::TempDir;
 
 /// Packs files into one buffer: for each, its name and length on a line each, then its bytes.
@@ -48,7 +48,7 @@ fn the_state_of_every_release_is_read_correctly() {
         let (identity, _lock) = identity::open(directory).unwrap();
         let store = Store::open(directory).unwrap();
         let mut restored = store.restore().unwrap();
-        let Some(Restored::Intact(assigned, runner_state)) = restored.pop() else {
+        let Some(StoredAllocation::Intact(assigned, runner_state)) = restored.pop() else {
             panic!("the state is corrupt: {restored:?}")
         };
         (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assigned, runner_state)

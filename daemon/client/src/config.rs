@@ -44,7 +44,7 @@ pub struct ClientConfig {
     /// The interface whose addresses tasks get. `None` selects that of the default route, or `lo` if `loopback` is
     /// `Use`.
     pub network_interface: Option<String>,
-    /// Whether the node uses the loopback device (`-dev`).
+    /// Whether tasks get the address of the loopback device (`-dev`) when `network_interface` is not set.
     pub loopback: LoopbackPolicy,
     /// The interface's speed in Mbit/s if the kernel does not report one; 0 means 1000.
     pub network_speed: i64,

@@ -1,7 +1,7 @@
 //! The time since a server last responded, across agent restarts, for `stop_on_client_after`.
 //!
-//! Times are on the monotonic boot clock, which keeps running while no agent does. `store` persists the last one.
-//! Nothing is needed from before a boot, because the tasks exited with the host.
+//! Times are on the monotonic boot clock, which keeps running while no agent does. The client's `store` module persists
+//! the last one. Nothing is needed from before a boot, because the tasks exited with the host.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

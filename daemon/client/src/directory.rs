@@ -1,11 +1,11 @@
 //! An allocation's directory: Nomad's layout, secrets on tmpfs, permissions, and removal.
 //!
 //! Other local users cannot see a task's files. An isolated task reaches them through mounts, below a directory that
-//! only root can enter, and a host process owns its task's directories. The shared directory is open to all tasks of
-//! the group.
+//! only root can enter, and a task that is not isolated owns its directories. The shared directory is open to all tasks
+//! of the group.
 //!
-//! Blocking; called on a thread pool. Reads for the API go through `fs`, where the kernel confines them to the
-//! directory.
+//! These functions block and are called on a thread pool. Reads for the API go through the module `fs`, where the
+//! kernel confines them to the directory.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};

@@ -1,7 +1,7 @@
 //! The environment of a task: Nomad's variables, and the interpolation of `${…}` in the job.
 //!
-//! Pure. Precedence, low to high: Nomad's own variables, the host's environment (never over Nomad's), tokens, the
-//! task's `env`.
+//! This module does no I/O. Precedence, low to high: Nomad's own variables, the host's environment (never over
+//! Nomad's), tokens, the task's `env`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -89,7 +89,8 @@ impl Environment {
         for (name, value) in inputs.host_environment {
             environment.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        // These come after the meta, which a dispatching user chooses and which must not refer to them.
+        // The credentials are added after the meta, because a dispatching user chooses the meta, which must not refer
+        // to them.
         environment.variables.extend(inputs.credentials.variables.0.clone());
         environment.secrets.clone_from(&inputs.credentials.secrets);
         let task_variables: Vec<(String, String)> = inputs

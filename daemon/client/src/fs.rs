@@ -39,7 +39,8 @@ pub enum FsError {
     /// The node does not have the allocation.
     #[error("Unknown allocation \"{0}\"")]
     UnknownAllocation(AllocationId),
-    /// The allocation never started, and this predecessor on another node has the files.
+    /// The allocation never started, and its predecessor (the allocation that it replaces) on another node has the
+    /// files.
     #[error("the files are still with allocation \"{0}\"")]
     HeldByPredecessor(AllocationId),
     /// The allocation has no such task.
@@ -171,7 +172,7 @@ impl Client {
         let files = self.files(id)?;
         let predecessor_chain = client::predecessors(&self.0.lock_allocations(), id);
         files.shared.runner_inbox.closed().await;
-        // If it never started, its predecessor has the files.
+        // If the allocation never started, its predecessor (the allocation that it replaces) has the files.
         let previous_id =
             predecessor_chain.last().map(|(alloc, _)| alloc.lock().assigned.allocation.previous_allocation);
         let remote_id = previous_id.filter(|previous_id| previous_id.is_some());

@@ -143,7 +143,8 @@ async fn remove_orphans_and_images(inner: &Arc<ClientInner>) {
         sweep_orphans(&pool_inner);
         pool_inner.context.drivers.collect_old_images();
     };
-    // At a shutdown this is cancelled, and it is finished after the agent's next start.
+    // This shares the threads of incoming disk migrations. At a shutdown it is cancelled, and it is finished after the
+    // agent's next start.
     drop(inner.context.import_pool.run(remove).await);
 }
 

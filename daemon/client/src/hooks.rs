@@ -1,9 +1,9 @@
 //! Hooks: the lifecycle steps of a task (`task`) and of an allocation (`alloc`).
 //!
-//! A hook is one file and one line in the ordered list of its kind. It acts through a handle (`handle`), and is built
-//! only for the jobs that use it. A hook is cancelled by dropping its future, so it must leave nothing half done that
-//! its next call cannot finish. Work that outlives a call belongs in a [`BackgroundTask`], which is cancelled when it is
-//! dropped.
+//! Each hook has its own file, and one line in the ordered list of task hooks or allocation hooks. It acts on its task
+//! or allocation through a handle (`handle`), and is built only for the jobs that use it. A hook is cancelled by
+//! dropping its future, so it must leave nothing half done that its next call cannot finish. Work that outlives a call
+//! belongs in a [`BackgroundTask`], which is cancelled when it is dropped.
 
 pub mod alloc;
 mod files;

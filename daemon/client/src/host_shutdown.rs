@@ -16,7 +16,7 @@ use crate::sync;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checks for pending updates.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How often an allocation is checked for processes that are blocked in the kernel.
+/// How often an allocation is checked for stuck processes: those that were killed but are blocked in the kernel.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The message of the node event.

@@ -1,4 +1,4 @@
-//! A narrow handle on the node: its identity, its advertised state and its connection to servers.
+//! A narrow handle on the node: its ID and secret (`Identity`), its advertised state and its connection to servers.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};

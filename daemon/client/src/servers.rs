@@ -269,7 +269,7 @@ impl ServerList {
         tokio::time::Instant::now() + REBALANCE_INTERVAL + self.0.runtime.random.jitter(REBALANCE_INTERVAL)
     }
 
-    /// Sends the hello call to a server.
+    /// Sends the `ServerHello` RPC to a server.
     async fn hello(&self, address: &str) -> Result<ServerHelloResponse, RpcError> {
         let connection = self.0.dial.dial(address);
         let request = ServerHelloRequest { region: self.0.region.as_str().into(), ..ServerHelloRequest::default() };

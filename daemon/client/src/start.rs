@@ -1,6 +1,7 @@
 //! Starts a client: identity, local state, fingerprints, restored allocations and background loops.
 //!
 //! The supervisor runs the processes of tasks, each under an executor: a monitor process with its own state directory.
+//! `Store` is the client's persisted state, and `Storage` is the node's volumes and storage plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -88,7 +88,8 @@ impl Client {
         read.await.unwrap_or_default()
     }
 
-    /// The resource usage of an allocation's running tasks, or of one task.
+    /// The resource usage of an allocation's running tasks, or of one task. After an agent restart, it first waits for
+    /// adoption (reattaching to the running tasks).
     pub async fn allocation_stats(
         &self,
         id: AllocationId,

@@ -26,7 +26,8 @@ pub struct Storage {
     /// Holds the sockets of CSI plugins and their mounts. It contains no symlinks, like the kernel's list of mounts.
     csi_dir: PathBuf,
     plugins: Arc<Registry>,
-    /// Numbers the instances of CSI plugins in the order in which they start.
+    /// The generation of the next CSI plugin instance. Generations number the instances in the order in which they
+    /// start.
     generation_counter: AtomicU64,
     /// Held while the directory in which a node plugin mounts its volumes is itself mounted or unmounted.
     base_dirs_lock: tokio::sync::Mutex<()>,

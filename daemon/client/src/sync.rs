@@ -257,7 +257,8 @@ pub async fn alloc_sync_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connec
         let method = Method::NodeUpdateAllocations;
         match with_timeout(call::<_, NodeAllocationUpdateResponse>(&*connection, method, &request)).await {
             Ok(response) if response.last_sequence > request.sequence => {
-                // The servers have a higher batch number from before an agent restart, when the clock was ahead.
+                // The servers have a higher batch number (`sequence`) from before an agent restart, when the clock was
+                // ahead.
                 inner.context.updates.observe_batch_number(response.last_sequence);
                 inner.context.updates.retry();
                 inner.record_contact();

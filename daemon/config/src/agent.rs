@@ -99,7 +99,7 @@ pub struct Discovery {
     pub consul_kv_writes: bool,
     /// The upstream DNS servers; `None` uses the host's.
     pub recursors: Option<Vec<SocketAddr>>,
-    /// Whether isolated tasks resolve through the agent.
+    /// Whether container, `exec` and `java` tasks resolve names through the agent.
     pub task_dns: bool,
     /// Whether systemd-resolved is asked to route the DNS domains of service discovery to the agent.
     pub systemd_resolved: bool,
@@ -192,11 +192,11 @@ pub struct Server {
     pub max_heartbeats_per_second: f64,
     /// The heartbeat TTL that a new leader gives every node.
     pub failover_heartbeat_ttl: Duration,
-    /// The number of log entries after which a snapshot is taken.
+    /// The number of Raft log entries after which a snapshot is taken.
     pub raft_snapshot_threshold: u64,
     /// How often the snapshot threshold is checked.
     pub raft_snapshot_interval: Duration,
-    /// Entries that are kept after a snapshot.
+    /// The number of Raft log entries that are kept after a snapshot.
     pub raft_trailing_logs: u64,
     /// The priority of a job that specifies none.
     pub job_default_priority: i64,
@@ -319,7 +319,7 @@ pub struct Autopilot {
     pub cleanup_dead_servers: bool,
     /// The maximum time since a healthy server last heard from the leader.
     pub last_contact_threshold: Duration,
-    /// How many entries a healthy server may be behind.
+    /// How many Raft log entries a healthy server may be behind.
     pub max_trailing_logs: u64,
     /// The number of voters below which dead servers are not removed.
     pub min_quorum: u64,
@@ -438,7 +438,7 @@ pub struct Client {
     pub network: ClientNetwork,
     /// The parent cgroup of tasks.
     pub cgroup_parent: String,
-    /// The process supervisor: `auto`, `systemd` or `direct`. Nomad has no such key.
+    /// How tasks are started: `systemd` (as units), `direct` (by the agent itself) or `auto`. Nomad has no such key.
     pub supervisor: String,
     /// Whether task output is copied to the systemd journal. Nomad has no such key.
     pub journal: bool,

@@ -92,7 +92,7 @@ pub struct Vault {
 pub struct DefaultIdentity {
     /// The `aud` claim.
     pub audience: Vec<String>,
-    /// Its lifetime; zero never expires.
+    /// Its lifetime; with zero it never expires.
     pub ttl: Duration,
     /// Whether the task sees it in its environment.
     pub env: bool,

@@ -462,7 +462,7 @@ const SERVER: &[Key] = &[
     Key("non_production", Bool, Ignored),
 ];
 
-/// Lists to which a later file appends.
+/// Lists to which a later configuration file appends when the files are merged.
 pub const APPENDED_LISTS: &[&str] = &["start_join", "retry_join", "servers", "enabled_schedulers"];
 /// Blocks that a later file replaces as a whole: the configuration of a driver.
 pub const REPLACED_BLOCKS: &[&str] = &["config"];

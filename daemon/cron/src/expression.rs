@@ -9,7 +9,7 @@ use crate::{Error, MAX_EXPRESSION_BYTES};
 /// Second, minute, hour, day of month, month, day of week and year.
 pub(crate) const FIELD_COUNT: usize = 7;
 
-/// The last value of each field, which is where `N/STEP` ends.
+/// The highest value of each field, which is where `N/STEP` ends.
 const LAST_VALUES: [u16; FIELD_COUNT] = [59, 59, 23, 31, 12, 6, 2099];
 
 const FIRST_YEAR: u16 = 1970;

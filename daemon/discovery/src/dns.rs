@@ -42,8 +42,8 @@ pub(crate) enum Caller {
     Remote,
     /// This host or one of its allocations.
     Local,
-    /// A Nomad task whose query was addressed to the host's name servers and redirected here. Their reverse lookups
-    /// take precedence over the catalog's.
+    /// A Nomad task whose query was addressed to the host's name servers and redirected here. Those name servers'
+    /// answers to reverse lookups take precedence over the catalog's.
     Redirected,
 }
 

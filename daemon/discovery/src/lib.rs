@@ -1,7 +1,7 @@
 //! Service discovery on an agent: the watch cache, DNS and the Consul-compatible API.
 //!
-//! [`Cache`] shares subscriptions to the servers between templates and both listeners. [`Listeners`] serves DNS and the API
-//! from a [`Catalog`], and [`resolved`] routes the host's own queries there.
+//! [`Cache`] shares subscriptions to the servers between templates and both listeners. [`Listeners`] serves DNS and the
+//! API from a [`Catalog`], and [`resolved`] configures systemd-resolved to route the host's own queries there.
 
 mod cache;
 mod catalog;

@@ -63,7 +63,8 @@ pub enum Service {
     ConsulApi,
 }
 
-/// Which peers a socket serves, and as which kind of caller.
+/// Which peers a socket serves, and as which kind of caller: local, remote or redirected. The kind decides which names
+/// a DNS query may resolve.
 #[derive(Clone, Copy)]
 enum PeerPolicy {
     /// Any peer.

@@ -67,8 +67,8 @@ pub struct DriverEvent {
 }
 
 impl Docker {
-    /// Opens the image store in `images`. Without a store or the image helper the driver is unavailable and reports
-    /// why.
+    /// Opens the image store in the given directory. Without a store or the image helper the driver is unavailable and
+    /// reports why.
     pub fn new(config: &DockerConfig, images: Option<&Path>) -> Self {
         let helper = nomadd_oci::locate::find().map_err(|searched_paths| {
             nomadd_runtime::helper_binary::not_found_message("nomadd-image", &searched_paths)

@@ -91,8 +91,8 @@ impl Qemu {
         let emulator = self.resolve_emulator(&config)?;
         let (image, format) = self.resolve_image(&config, &task_directory, &alloc_directory)?;
         let mut arguments = {
-            // QEMU listens on the mapped port in a group network, and on the host port otherwise. These two variable
-            // families keep labels such as `http-api` unchanged.
+            // QEMU listens on the mapped port in a group network, and on the host port otherwise. The variables with
+            // these two prefixes keep port labels such as `http-api` unchanged in their names.
             let port_prefix = if network.namespace.is_some() { "NOMAD_ALLOC_PORT_" } else { "NOMAD_HOST_ADDR_" };
             let port = |label: &str| env.get(&format!("{port_prefix}{label}"))?.rsplit(':').next()?.parse().ok();
             arguments(&config, &image, format, &format!("{id}"), &limits, port)?

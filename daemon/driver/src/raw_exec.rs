@@ -70,7 +70,8 @@ impl RawExec {
             alloc_directory: _,
             volumes,
             image: _,
-            // The client sets the network namespace later. The network's files apply only to tasks with their own root.
+            // The client sets the network namespace later. The network's files, such as `/etc/hosts`, apply only to
+            // tasks with their own root file system.
             network: _,
             mut limits,
             log,

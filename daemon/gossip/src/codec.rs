@@ -1,7 +1,8 @@
 //! The compact binary encoding of the packet headers and members of foca (the SWIM library), validated on input. An
 //! identity's generation increases whenever the member restarts or refutes its death.
 //!
-//! The version is the packet's first byte (`seal.rs`); changing this encoding requires a new version.
+//! The format version is the packet's first byte, which the encryption layer (`seal.rs`) adds. Changing this encoding
+//! requires a new version.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! Checks that the gossip formats of every release still decode: the packet headers and members of foca (the SWIM
-//! library), encrypted and plain packets, member lists, requests, responses and the keyring file.
+//! library), encrypted ("sealed") and plain packets, member lists, requests, responses and the keyring file. A member's
+//! generation increases with every restart.
 
 use std::fmt::Debug;
 

@@ -53,7 +53,7 @@ pub struct Timing {
     pub reap_timeout: Duration,
     /// The timeout of each phase of a graceful leave.
     pub leave_timeout: Duration,
-    /// The timeout of one TCP exchange.
+    /// The timeout of one TCP request to a member and its response.
     pub exchange_timeout: Duration,
     /// The maximum number of members. Without a keyring, any sender could forge members.
     pub max_members: usize,

@@ -47,7 +47,7 @@ pub enum KeyringError {
     /// The primary key cannot be removed.
     #[error("removing the primary key is not allowed: use another key first")]
     RemovingPrimary,
-    /// The key is not in the ring.
+    /// The key is not in the keyring.
     #[error("the requested key is not in the keyring: install it first")]
     UnknownKey,
     /// Switching to the key could isolate a member.
@@ -58,7 +58,7 @@ pub enum KeyringError {
         /// The problem on that member, and the remedy.
         reason: String,
     },
-    /// The ring is full.
+    /// The keyring is full.
     #[error("the keyring holds {0} keys already: remove one first")]
     Full(usize),
     /// The agent is stopping.

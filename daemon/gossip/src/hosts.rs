@@ -152,7 +152,8 @@ struct Inner {
 struct State {
     gossip: Option<Gossip>,
     credentials: PoolCredentials,
-    /// Whether each record in the member list verifies. Signatures are too slow to check at every change of the list.
+    /// Whether each server record in the member list verifies. Signatures are too slow to check at every change of the
+    /// list.
     verified: BTreeMap<ServerRecord, bool>,
 }
 

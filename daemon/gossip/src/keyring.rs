@@ -41,7 +41,7 @@ impl Keyring {
     }
 
     /// Loads a keyring file, or creates it from `initial` (the `encrypt` setting). Returns `None` if there is neither.
-    /// An existing file takes precedence, because keys may have been rotated since. Blocks.
+    /// An existing file takes precedence, because keys may have been rotated since. It blocks on file I/O.
     pub fn load(file: &Path, initial: Option<&str>) -> Result<Option<Self>, KeyringError> {
         match read_keys(file)? {
             Some(keys) => {
@@ -108,7 +108,7 @@ impl Keyring {
         self.ciphers().iter().map(|cipher| cipher.key.clone()).collect()
     }
 
-    /// Appends a key, unless it is already installed. Blocks.
+    /// Appends a key, unless it is already installed. It blocks on file I/O.
     pub(crate) fn install(&self, key: GossipKey) -> Result<(), KeyringError> {
         self.modify(|ciphers| {
             if ciphers.iter().all(|cipher| cipher.key != key) {
@@ -121,7 +121,7 @@ impl Keyring {
         })
     }
 
-    /// Makes an installed key the primary key. Blocks.
+    /// Makes an installed key the primary key. It blocks on file I/O.
     pub(crate) fn use_key(&self, key: &GossipKey) -> Result<(), KeyringError> {
         self.modify(|ciphers| {
             let index = ciphers.iter().position(|cipher| cipher.key == *key).ok_or(KeyringError::UnknownKey)?;
@@ -131,7 +131,7 @@ impl Keyring {
         })
     }
 
-    /// Removes a key other than the primary key. Blocks.
+    /// Removes a key other than the primary key. It blocks on file I/O.
     pub(crate) fn remove(&self, key: &GossipKey) -> Result<(), KeyringError> {
         self.modify(|ciphers| match ciphers.iter().position(|cipher| cipher.key == *key) {
             Some(0) => Err(KeyringError::RemovingPrimary),

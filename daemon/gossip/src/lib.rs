@@ -3,7 +3,7 @@
 //! SWIM over UDP (the `foca` crate) detects failures. TCP on the same port exchanges member lists, confirms suspicions
 //! and carries keyring commands. With a keyring, everything is encrypted. Membership is only a hint: this crate decides
 //! nothing about Raft, roles or nodes. The servers of all regions form one gossip pool, and the agents of each region
-//! another (`hosts`).
+//! another, the host pool (`hosts`).
 
 mod check;
 mod codec;

@@ -85,7 +85,7 @@ pub struct Announcement {
     /// The member's name.
     #[serde(rename = "n")]
     pub name: SharedStr,
-    /// The member's generation.
+    /// The member's generation, which increases with every restart.
     #[serde(rename = "g")]
     pub generation: u64,
     #[serde(rename = "w")]
@@ -178,7 +178,7 @@ pub enum Response {
     Differs { buckets: Vec<u16>, entries: Vec<Entry> },
     /// The keys, primary first, and an error if the operation failed.
     Keyring { keys: Vec<WireKey>, error: Option<String> },
-    /// The claimed name already belongs to the member at `holder`.
+    /// The name that the member at `claimant` wants already belongs to the member at `holder`.
     Conflict {
         name: SharedStr,
         holder: SocketAddr,

@@ -2,7 +2,7 @@
 //! values with positions, whether they are HCL or JSON.
 //!
 //! Blocks and objects become `Node::Block`, labels become keys of an inner block, repeated blocks a `Node::List`.
-//! Nothing is evaluated: `${…}` stays as it is written.
+//! `Lowerer` does this conversion for an HCL syntax tree. Nothing is evaluated: `${…}` stays as it is written.
 
 mod json;
 mod lower;

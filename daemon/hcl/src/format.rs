@@ -55,7 +55,7 @@ fn detect_syntax(text: &str) -> Result<Syntax, RawDiagnostic> {
     }
 }
 
-/// A line as up to three cells that are aligned with those of its neighbours.
+/// A line as up to three cells (its text, assignment and comment) that are aligned with those of its neighbours.
 struct Line<'a> {
     /// The indentation and everything before the assignment.
     text: String,

@@ -30,7 +30,7 @@ enum Delimiter {
     /// `${` or `%{`.
     Template,
     Quote,
-    /// The tag is text[start..end].
+    /// A heredoc, with the start and end offsets of its tag (such as `EOT`).
     Heredoc {
         tag: (usize, usize),
     },
@@ -47,7 +47,7 @@ struct Scanner<'a> {
     last_code_byte: u8,
     /// The opening and closing offsets of a block whose closing brace is indented like that of an outer block.
     misindented_block: Option<(usize, usize)>,
-    /// A cache for `line`: the line's start, its first word, and the offset up to which newlines were searched.
+    /// A cache for `current_line`: the line's start, its first word, and the offset up to which newlines were searched.
     line_cache: (usize, usize, usize),
 }
 

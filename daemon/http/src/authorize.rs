@@ -1,4 +1,5 @@
-//! Access control: resolves a request's token once, and enforces the rule of its route before the handler runs.
+//! Access control: resolves a request's token once, and enforces the access that its route requires before the handler
+//! runs.
 
 mod decide;
 mod job;
@@ -108,8 +109,8 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
     Ok(Authorization { grant, acl, cache_key, secret_id: Redacted(secret.to_owned()) })
 }
 
-/// Enforces a rule and stores the authorization in the request. `name` is the first variable segment of the route's
-/// path. Returns a guard if the permission can be revoked while the request is open.
+/// Enforces the required access and stores the authorization in the request. `name` is the first variable segment of
+/// the route's path. Returns a guard if the permission can be revoked while the request is open.
 pub(crate) async fn enforce(
     app: &App,
     req: &mut ApiRequest,

@@ -37,7 +37,8 @@ pub async fn query<T>(
     let read = || {
         let state = server.state();
         let (index, value) = read(&state)?;
-        // Data from a snapshot restore counts as changed at the restore, whenever it was written.
+        // Data from a snapshot restore counts as changed at the restore, whenever it was written. `min_table_index` is
+        // the index of the last restore.
         Ok::<_, ApiError>((index.max(state.min_table_index()), value))
     };
     if min_index == 0 {

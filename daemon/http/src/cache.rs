@@ -56,7 +56,7 @@ pub(crate) struct IndexedCache<T> {
 #[derive(Debug)]
 pub struct Cache {
     bodies: IndexedCache<CachedBody>,
-    /// The allocation IDs of long lists.
+    /// The sort keys, with the allocation IDs, of long allocation lists.
     pub(crate) allocations: IndexedCache<allocations::Selection>,
     /// The pages of `/v1/jobs/statuses`.
     pub(crate) statuses: IndexedCache<jobs::Page>,

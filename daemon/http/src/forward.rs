@@ -113,7 +113,7 @@ pub trait Forwarder: Send + Sync {
     async fn node(&self, id: NodeId) -> Result<Peer, ForwardError>;
     /// Opens a stream over which the other agent serves its API.
     async fn open(&self, peer: &Peer) -> Result<Tunnel, ForwardError>;
-    /// Waits until this server has applied all writes acknowledged before the call.
+    /// Waits until this server has applied all writes acknowledged before the call (Raft's read index).
     async fn catch_up(&self) -> Result<(), ForwardError>;
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The crate decodes requests, calls this agent's server or client, and responds with Nomad's JSON, status codes and
 //! messages. It holds no scheduling logic. The agent binary starts it with [`serve`].
+//!
+//! Module `target` decides which agent serves a request, `park` drops the handler of a waiting blocking query to save
+//! memory, `linger` closes a stream gracefully, and `loopback` is an in-process client of this API.
 
 mod app;
 mod authorize;

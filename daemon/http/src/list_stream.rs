@@ -1,5 +1,6 @@
-//! Streams a long list as JSON in chunks, so that a million entries take no more memory than their keys. A slow reader
-//! is disconnected after a timeout, because it keeps an old snapshot of the cluster state in memory.
+//! Streams a long list as JSON in chunks, so that a million entries take no more memory than the keys by which they are
+//! looked up in the cluster state. A slow reader is disconnected after a timeout, because it keeps an old snapshot of
+//! that state in memory.
 
 use std::io;
 use std::sync::{Arc, Weak};

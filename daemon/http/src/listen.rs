@@ -45,7 +45,8 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 /// its exec session or stream.
 const KEEPALIVE_SECS: u32 = 15;
 
-/// How long a connection over the per-client limit waits for another one to close.
+/// How long a connection over the per-client limit waits for a slot, which is freed when another connection of that
+/// client closes.
 const SLOT_WAIT: Duration = Duration::from_millis(200);
 /// The maximum number of connections that wait for a slot, across all clients.
 const MAX_WAITING: usize = 1024;
@@ -208,7 +209,8 @@ pub fn is_valid_header(name: &str, value: &str) -> bool {
     HeaderName::try_from(name).is_ok() && HeaderValue::from_str(value).is_ok()
 }
 
-/// Serves the API on one byte stream, such as a tunnel from another agent, until it closes.
+/// Serves the API on one byte stream, such as a tunnel from another agent, until it closes. `LingeringStream` closes it
+/// gracefully on drop.
 pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let stream = LingeringStream::new(stream, app.runtime.tasks.clone());
     serve_connection(stream, ListenerState::new(app)).await;

@@ -2,7 +2,7 @@
 //! replayed from the start when that completes.
 //!
 //! A connection with a request in flight holds 24 KiB of buffers and the request's future; a parked one holds a tenth
-//! of that. `blocking` supplies the future to wait for, and the connection's task then drops the HTTP state.
+//! of that. The module `blocking` supplies the future to wait for, and the connection's task then drops the HTTP state.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -57,7 +57,7 @@ pub struct ApiRequest {
     /// Lets a blocking query be parked: dropped to save memory while it waits, then replayed from the start. `None` if
     /// the request is not eligible.
     pub(crate) park_handle: Option<ParkHandle>,
-    /// The caller's permissions. Empty until the route's rule has been enforced.
+    /// The caller's permissions. Empty until the route's access rule has been enforced.
     pub authorization: Authorization,
     /// The route's access rule.
     pub(crate) rule: Access,

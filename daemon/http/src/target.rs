@@ -1,6 +1,8 @@
 //! Decides which agent serves a request: this one, the leader, any server, a node, or another region.
 //!
-//! This is a pure function of the request and the agent's role; `forward` carries out the decision.
+//! This is a pure function of the request and the agent's role; `forward` carries out the decision. `ServedBy::Agent`
+//! marks a route that the receiving agent serves, unless `node_id` or `server_id` names another.
+//! `ServedBy::ServerAgent` is the same, except that a client-only agent forwards to a server.
 
 use axum::http::Method;
 use nomadd_model::NodeId;

@@ -1,5 +1,6 @@
 //! Applies the rules that follow decoding: defaults, constraint shorthands, static ports, implicit groups, inheritance
-//! of Vault blocks and secrets, and the default identity.
+//! of Vault blocks and secrets, and the default identity. A `Node` here is a decoded block, with its fields under their
+//! names in Nomad's JSON API.
 
 use serde_json::{Value as Json, json};
 

@@ -16,7 +16,7 @@ api_struct! {
         pub summary: BTreeMap<SharedStr, TaskGroupSummary> = "Summary",
     }
 
-    /// Counts of a job's children.
+    /// Counts of the jobs that a periodic or parameterized job has launched.
     pub struct JobChildrenSummary {
         pub dead: i64 = "Dead",
         pub pending: i64 = "Pending",

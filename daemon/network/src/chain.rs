@@ -27,7 +27,7 @@ pub struct RuntimeConf {
     pub cni_args: String,
 }
 
-/// The plugin search path and timeout.
+/// Runs plugins, with the configured search path and timeout.
 #[derive(Clone, Debug)]
 pub struct Plugins {
     /// The directories searched.

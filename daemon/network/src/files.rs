@@ -1,4 +1,4 @@
-//! Renders the `/etc/hosts` and `/etc/resolv.conf` files of a network namespace. `networks` writes them.
+//! Renders the `/etc/hosts` and `/etc/resolv.conf` files of a network namespace. The `networks` module writes them.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -46,7 +46,7 @@ pub struct PluginEnv<'a> {
     pub command: &'a str,
     /// The container ID.
     pub container_id: &'a str,
-    /// The namespace's path; empty when it is gone.
+    /// The network namespace's path; empty when it is gone.
     pub namespace: &'a Path,
     /// The interface inside the namespace.
     pub interface: &'a str,

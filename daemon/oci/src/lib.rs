@@ -1,8 +1,8 @@
 //! Container images: references, a store that keeps each layer once, and container root file systems.
 //!
 //! This crate contacts no registry and opens no archive. The short-lived `nomadd-image` helper (`daemon/oci/helper`)
-//! pulls and unpacks, which keeps untrusted archives out of the agent. The crate knows nothing about jobs; `driver`
-//! calls it. Everything except `puller` blocks, so callers use blocking threads.
+//! pulls and unpacks, which keeps untrusted archives out of the agent. The crate knows nothing about jobs;
+//! `nomadd-driver` calls it. Everything except `puller` does blocking I/O, so callers use blocking threads.
 
 pub mod artifact;
 pub mod image;

@@ -1,4 +1,5 @@
-//! Finds the `nomadd-image` helper: the file that `NOMADD_IMAGE` names, one installed with this binary, or this binary.
+//! Finds the `nomadd-image` helper, the separate process that pulls and unpacks images: the file that `NOMADD_IMAGE`
+//! names, one installed with this binary, or this binary.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;

@@ -1,4 +1,5 @@
-//! Measures Raft on this disk: durable commands per second with 1, 16 and 1024 in flight, and the time to open the log.
+//! Measures Raft on this disk: durable commands per second with 1, 16 and 1024 in flight, and the time to open the Raft
+//! log.
 //!
 //! `cargo run --release -p nomadd-raft --example durable [DIRECTORY]`
 

@@ -1,7 +1,7 @@
 //! The snapshot file format, used in the data directory and by `operator snapshot save`.
 //!
-//! A file has a header, the serialized cluster state ("the stream") in checksummed chunks, and a trailer with the total
-//! length and checksum. Since format 2 the chunks are LZ4 blocks; field names dominate the stream, so it shrinks to a
+//! A file has a header, the serialized cluster state in checksummed chunks, and a trailer with the total length and
+//! checksum. Since format 2 the chunks are LZ4 blocks; field names dominate the serialized state, so it shrinks to a
 //! sixth. Nothing in a file is trusted until the trailer has been verified. A snapshot is rejected if it needs a newer
 //! command set (a numbered group of Raft commands) than this server supports.
 
@@ -22,7 +22,7 @@ const FORMAT: u8 = 2;
 /// The previous, uncompressed format, which is still read.
 const UNCOMPRESSED_FORMAT: u8 = 1;
 const MAX_HEADER_BYTES: usize = 1 << 20;
-/// Bytes of the stream in a chunk.
+/// The uncompressed bytes of serialized state in a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The metadata of a snapshot.
@@ -81,7 +81,7 @@ impl ChecksumWriter<'_> {
     }
 }
 
-/// Splits the state's stream into compressed chunks.
+/// Splits the serialized state into compressed chunks.
 struct ChunkWriter<'a, 'b> {
     out: &'a mut ChecksumWriter<'b>,
     chunk: Vec<u8>,

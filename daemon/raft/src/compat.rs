@@ -133,7 +133,8 @@ fn read_log(bytes: &[u8]) -> LogContent {
     (contents.vote.unwrap(), contents.committed, contents.positions.iter().map(entry).collect())
 }
 
-/// Messages are compared in encoded form, which proves that no field was dropped.
+/// Checks messages against their golden files. They are compared in encoded form, which proves that no field was
+/// dropped.
 fn check_encoded<T: Serialize + DeserializeOwned>(golden: &mut GoldenFiles, name: &str, samples: &[T]) {
     let samples: Vec<Vec<u8>> = samples.iter().map(|sample| nomadd_rpc::encode(sample).unwrap()).collect();
     let read = |bytes: &[u8]| nomadd_rpc::encode(&nomadd_rpc::decode::<T>(bytes).unwrap()).unwrap();

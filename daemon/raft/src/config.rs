@@ -84,7 +84,7 @@ impl Default for Timing {
 /// The settings for opening a Raft node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The directory of the log and snapshots (`DATA_DIR/server/raft`). It is created if missing.
+    /// The directory of the Raft log and snapshots (`DATA_DIR/server/raft`). It is created if missing.
     pub directory: PathBuf,
     /// The server id for a new directory. An existing directory keeps its own.
     pub initial_id: ServerId,

@@ -89,7 +89,7 @@ pub enum OpenError {
         log: PathBuf,
         /// The last entry found.
         found: u64,
-        /// The last entry applied.
+        /// The last entry acknowledged.
         applied: u64,
     },
     /// The log of a server that was a member is empty.

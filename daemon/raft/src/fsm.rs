@@ -1,8 +1,9 @@
 //! The state machine thread. It applies committed entries, publishes the state once per batch, responds to proposers
 //! and wakes watchers.
 //!
-//! It survives a restart of the log, because everything it applied was already durable. An undecodable entry halts it
-//! permanently. An entry that fails for lack of disk space is retried when the log restarts.
+//! It keeps running when the Raft log is reopened after a write failure, because everything it applied was already
+//! durable. An undecodable entry halts it permanently. An entry that fails for lack of disk space is retried when the
+//! log is reopened.
 //!
 //! A restore replaces the state with an operator's snapshot, which is replicated in chunks as log entries. The state
 //! index is the index that the API shows: the Raft index plus an offset that a restore can raise. A command set is a
@@ -255,7 +256,7 @@ impl Applier {
                 if subscribers == Subscribers::Present {
                     metrics::histogram!("nomad.raft.fsm.apply").record(started.elapsed().as_secs_f64() * 1e3);
                 }
-                // The caller is gone if the node is restarting.
+                // The caller is gone if openraft is restarting.
                 drop(done.send(result));
             }
             Work::Install { applied, done } => {

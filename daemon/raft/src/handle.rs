@@ -456,7 +456,7 @@ pub(crate) fn leader_of(forward: ForwardToLeader<RaftTypes>) -> Option<Leader> {
     forward.leader_id.map(|id| Leader { id, server: forward.leader_node.unwrap_or_default() })
 }
 
-/// The Raft thread: opens everything that can fail before openraft starts, then runs the node.
+/// The Raft thread: opens everything that can fail before openraft starts, then runs the [`RaftNode`].
 fn run_raft_thread(
     config: Config,
     requests: mpsc::Receiver<NodeRequest>,

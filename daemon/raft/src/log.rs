@@ -108,7 +108,7 @@ impl std::fmt::Debug for WriteRequest {
     }
 }
 
-/// What the log held when it was opened. `previous` is the entry before its first.
+/// What the log held when it was opened.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogSummary {
     pub(crate) log_id_before_first: Option<LogId>,

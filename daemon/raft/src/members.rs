@@ -315,8 +315,8 @@ impl Raft {
         self.shared().exclusion_reason().map(|(_, text)| text)
     }
 
-    /// Why this server is currently not participating: its log is unusable or it is excluded. It then knows no leader,
-    /// although the other servers may have one.
+    /// Why this server is currently not participating: its Raft log is unusable or it is excluded. It then knows no
+    /// leader, although the other servers may have one.
     pub fn unavailable_reason(&self) -> Option<Arc<str>> {
         match self.core() {
             Ok(_) => self.exclusion_reason(),

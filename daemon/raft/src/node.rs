@@ -207,7 +207,8 @@ impl RaftNode {
         self.shared.core.store(None);
     }
 
-    /// Waits for a request or a failure, handling leadership changes and snapshots meanwhile.
+    /// Waits for a request or a failure. Meanwhile it handles snapshots, leadership changes and changes of the
+    /// exclusion (the reason why this server is barred from Raft, if it is).
     async fn supervise(&mut self, active: &RunningNode) -> NodeEvent {
         let mut log_failure = active.core.log.watch_failure();
         let mut metrics = active.core.raft.server_metrics();

@@ -132,9 +132,9 @@ pub(crate) fn load_override(
         let invalid = |reason| OpenError::InvalidPeersFile { path: recovered_path.clone(), reason };
         let stored: RecoveredFile =
             serde_json::from_slice(&read_file(disk, &recovered_path)?).map_err(|error| invalid(error.to_string()))?;
-        let servers = stored.servers.into_membership().map_err(invalid)?;
+        let membership = stored.servers.into_membership().map_err(invalid)?;
         let last_covered = log_id(stored.last_covered_term.unwrap_or(u64::MAX), stored.last_covered_index);
-        return Ok(Some((MembershipOverride { last_covered, membership: servers }, OverrideSource::EarlierRecovery)));
+        return Ok(Some((MembershipOverride { last_covered, membership }, OverrideSource::EarlierRecovery)));
     }
     let path = directory.path().join(PEERS_FILE);
     let invalid = |reason| OpenError::InvalidPeersFile { path: path.clone(), reason };
@@ -149,16 +149,16 @@ pub(crate) fn load_override(
     let voters: BTreeSet<ServerId> = peers.iter().filter(|(_, (_, non_voter))| !non_voter).map(|(id, _)| *id).collect();
     let nodes = peers.iter().map(|(id, (address, _))| (*id, Server { name: name(id), address: address.clone() }));
     let nodes: BTreeMap<ServerId, Server> = nodes.collect();
-    let servers = Membership::new(vec![voters], nodes).map_err(|error| invalid(error.to_string()))?;
+    let membership = Membership::new(vec![voters], nodes).map_err(|error| invalid(error.to_string()))?;
     let (index, last_covered_term) = (last_covered.index, Some(last_covered.leader_id.term));
     let bytes = serde_json::to_vec(&RecoveredFile {
         last_covered_index: index,
         last_covered_term,
-        servers: StoredServers::from(&servers),
+        servers: StoredServers::from(&membership),
     });
     write_atomic(disk, &recovered_path, &bytes.map_err(|error| invalid(error.to_string()))?)
         .map_err(io_error("write", &recovered_path))?;
-    Ok(Some((MembershipOverride { last_covered, membership: servers }, OverrideSource::PeersFile)))
+    Ok(Some((MembershipOverride { last_covered, membership }, OverrideSource::PeersFile)))
 }
 
 /// Whether the override comes from a new `peers.json` or from an earlier recovery.

@@ -1,5 +1,5 @@
-//! Applies a snapshot restore in a cluster. The snapshot is replicated through the log in chunks, and the last chunk
-//! replaces the state at the same index on every server.
+//! Applies a snapshot restore in a cluster. The snapshot is replicated through the Raft log in chunks, and the last
+//! chunk replaces the state at the same index on every server.
 //!
 //! Chunks are collected in a temporary file that is not needed after a crash: no snapshot is taken during a restore, so
 //! they are replayed from the log. A new leader's first entry aborts an unfinished restore. A single server replaces

@@ -42,7 +42,7 @@ pub(crate) struct Snapshots {
     retained: Mutex<Vec<SnapshotFile>>,
 }
 
-/// The header of a snapshot of what is applied.
+/// Builds the header for a snapshot of the applied state.
 pub(crate) fn header(applied: &AppliedState, created: Time) -> SnapshotHeader {
     SnapshotHeader {
         index: applied.last_log_id.map_or(0, |id| id.index),
@@ -215,8 +215,8 @@ impl Snapshots {
         archive::read(&mut reader, u64::MAX, self.command_set).map(|(_, state)| state)
     }
 
-    /// Renames a received snapshot into place and deletes the older ones, to which the log no longer connects. A
-    /// snapshot that is already in place is returned as is.
+    /// Renames a snapshot received from the leader into place and deletes the older ones, since the Raft log no longer
+    /// has the entries that follow them. A snapshot that is already in place is returned as is.
     pub(crate) fn adopt(&self, file: &SnapshotFile) -> Result<SnapshotFile, SnapshotError> {
         if file.path.extension().is_none_or(|extension| extension != "tmp") {
             return Ok(file.clone());
@@ -235,7 +235,7 @@ impl Snapshots {
         Ok(adopted)
     }
 
-    /// Deletes all snapshots but the newest, because the log no longer connects to them.
+    /// Deletes all snapshots but the newest, because the Raft log no longer has the entries that follow them.
     pub(crate) fn keep_only_newest(&self) {
         let mut retained = self.retained();
         let excess = retained.len().saturating_sub(1);

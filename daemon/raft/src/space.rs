@@ -1,4 +1,4 @@
-//! Rejects writes while free disk space is low, so that the log never fails in the middle of a write.
+//! Rejects writes while free disk space is low, so that the Raft log never runs out of space in the middle of a write.
 
 use std::fmt;
 use std::path::PathBuf;

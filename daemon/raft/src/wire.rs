@@ -83,7 +83,8 @@ pub(crate) fn from_wire_id(id: Option<WireLogId>) -> Option<LogId> {
 pub(crate) struct AppendHeader {
     #[serde(rename = "head")]
     pub(crate) header: Header,
-    /// The pipeline of this append; `sequence` is its position there. Stream 0 is unordered.
+    /// The id of this append's pipeline, a series of appends that are in flight at once and handled in order;
+    /// `sequence` is its position there. 0 means no pipeline and no order.
     #[serde(default)]
     pub(crate) stream: u64,
     #[serde(default)]

@@ -86,9 +86,9 @@ methods! {
     ServerHello = "server-hello", Call, Agent, SMALL_REQUEST;
     /// `ReadIndexRequest` → `ReadIndexResponse`: the leader returns the index for a consistent read.
     ReadIndex = "read-index", Call, Server, SMALL_REQUEST;
-    /// A worker's plan, for the leader's applier.
+    /// A scheduler worker's plan, for the leader's plan applier.
     PlanSubmit = "plan-submit", Call, Server, LARGE_REQUEST;
-    /// A worker asks the leader's broker for an evaluation.
+    /// A scheduler worker asks the leader's evaluation broker for an evaluation.
     EvaluationDequeue = "evaluation-dequeue", Call, Server, SMALL_REQUEST;
     /// A worker is done with an evaluation.
     EvaluationAck = "evaluation-acknowledge", Call, Server, SMALL_REQUEST;

@@ -1,4 +1,4 @@
-//! The network transport: one persistent HTTP/2 connection per address and class, redialled on demand.
+//! The network transport: one persistent HTTP/2 connection per address and traffic class, redialled on demand.
 //!
 //! [`Network`] dials and holds the certificates, which [`RpcListener`] shares. Connections, calls in flight, message
 //! sizes and waits are all bounded.

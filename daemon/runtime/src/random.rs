@@ -13,7 +13,7 @@ impl RandomSource {
     /// A sequence with a random starting point.
     pub fn from_entropy() -> Self {
         let mut bytes = [0; 8];
-        // Without the random source ids would repeat over restarts: fall back to time and process id.
+        // Without the system's entropy, ids would repeat over restarts: fall back to time and process id.
         if getrandom::fill(&mut bytes).is_err() {
             let nanos =
                 std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_nanos()

@@ -21,7 +21,8 @@ const COUNT: i64 = 1_000;
 const ROUNDS: usize = 15;
 
 fn main() {
-    // `cargo bench -p nomadd-scheduler -- growth` runs one part.
+    // `cargo bench -p nomadd-scheduler -- growth` runs one part: speed, growth (with the number of nodes), small or
+    // quality.
     let filters: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
     let is_selected = |name: &str| filters.is_empty() || filters.iter().any(|filter| filter == name);
     if is_selected("speed") {
@@ -212,7 +213,8 @@ fn bench_small_jobs() {
     );
 }
 
-/// Compares plans with an exhaustive search that uses the same formulas.
+/// Compares plans with an exhaustive search that uses the same formulas. The search takes the group's parsed
+/// requirements from `Ask`.
 fn bench_quality(constrained: bool) {
     let mut fixture = cluster_fixture(5_000);
     let (mut chosen_sum, mut best_sum, mut worst_spread) = (0.0, 0.0, 0.0f64);

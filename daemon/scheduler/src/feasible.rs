@@ -1,5 +1,5 @@
 //! Feasibility: filters the nodes that can run a group, regardless of free resources. `Ask` is the group's parsed
-//! requirements, and `Fleet` the scheduler's cached table of nodes.
+//! requirements, a `Rule` one of its constraints, and `Fleet` the scheduler's cached table of nodes.
 //!
 //! Checks run once per class: nodes that differ only in unique attributes. Only those attributes and device health are
 //! checked per node. The reasons use Nomad's wording, because placement metrics and the `job why` command show them.
@@ -173,7 +173,7 @@ pub struct ReadyNodes {
     pub by_datacenter: BTreeMap<String, i64>,
     /// The sum over all datacenters.
     pub total: i64,
-    /// Ready nodes in the pool, in any datacenter.
+    /// The count for the `NodesInPool` metric. It equals the sum over the job's datacenters.
     pub in_pool: i64,
 }
 

@@ -1,7 +1,8 @@
 //! The scheduler for service and batch jobs: reconciles each group and places the missing allocations.
 //!
 //! `Fleet` is the cached table of nodes, with one row per node. `Ask` is a group's parsed requirements. `Placer` holds
-//! the placement state of the evaluation, and `PlacementRun` that of one group.
+//! the placement state of the evaluation, and `PlacementRun` that of one group. `EvaluationReport` accumulates the
+//! evaluation's results, including its plan.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

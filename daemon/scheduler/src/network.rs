@@ -140,8 +140,8 @@ impl PortTable {
         }
     }
 
-    /// An address can have several aliases (host network names). A port that is used or reserved under one is
-    /// unavailable under all, as in the state machine's collision check.
+    /// An IP address can belong to several host networks. A port that is used or reserved in one is unavailable in all,
+    /// as in the state machine's collision check.
     fn is_free(&self, address: &Address, port: i64) -> bool {
         let is_reserved = |ranges: &[(i64, i64)]| ranges.iter().any(|(low, high)| (*low..=*high).contains(&port));
         let mut aliases = self.addresses.iter().filter(|other| other.ip == address.ip);

@@ -1,4 +1,4 @@
-//! Assigns ports, cores and devices to one allocation on one node.
+//! Assigns ports, cores and devices to one allocation on one node. An `Ask` holds the requirements of its task group.
 //!
 //! A node's resource table is built from its allocations on first use and cached for the evaluation. Groups that
 //! request none of these resources skip this module.

@@ -1,7 +1,8 @@
 //! Preemption: selects allocations of lower-priority jobs to evict so that a placement fits.
 //!
 //! The generic and system schedulers try it when no node has capacity, for the job types that the scheduler
-//! configuration enables. A row is a node's index in the fleet, the scheduler's cached table of nodes.
+//! configuration enables. A row is a node's index in the fleet, the scheduler's cached table of nodes. An ask is what
+//! one allocation of the group requires.
 
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::rank::binpack::{self, ResourceAmount};
 const MIN_PRIORITY_DELTA: i64 = 10;
 /// The maximum number of nodes whose victims are compared, because a fleet may have thousands.
 const MAX_NODES_COMPARED: usize = 256;
-/// The penalty for each victim beyond its group's `max_parallel`.
+/// The cost added to a victim for each eviction beyond its group's `max_parallel`. Victims with a lower cost are chosen
+/// first.
 const PARALLEL_PENALTY: f64 = 50.0;
 
 /// Whether jobs of a kind may preempt.

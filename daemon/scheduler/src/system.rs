@@ -2,7 +2,7 @@
 //!
 //! It shares feasibility, scoring, updates and preemption with the generic scheduler. Each node is considered on its
 //! own, so there is no ranking. A row is a node's index in the fleet, the scheduler's cached table of nodes. The
-//! dependency gate withholds the placements of groups whose `depends_on` is not met.
+//! dependency check withholds the placements of groups whose `depends_on` is not met.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

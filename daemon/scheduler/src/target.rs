@@ -102,7 +102,7 @@ impl Target {
     }
 }
 
-/// Whether a target as written escapes the computed class.
+/// Whether a target as written escapes the computed node class: its value can differ between nodes of one class.
 pub fn escapes_class(text: &str) -> bool {
     ["${unique.", "${node.unique.", "${attr.unique.", "${meta.unique."].iter().any(|prefix| text.starts_with(prefix))
 }

@@ -15,7 +15,7 @@ use nomadd_runtime::Runtime;
 use nomadd_server::{Caller, Config, Server};
 use nomadd_state::{Command, NodeRegister, Table, WatchKey};
 
-/// The number of nodes registered in one log entry.
+/// The number of nodes registered in one Raft log entry.
 const NODES_PER_ENTRY: usize = 250;
 
 fn main() {

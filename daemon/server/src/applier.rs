@@ -1,9 +1,9 @@
 //! The plan applier: commits the plans of all workers in batches, with several batches in flight.
 //!
-//! The state machine rechecks every plan against the state at its log position and keeps only what is still valid, so
-//! no node is overcommitted across a leader change. A plan that is already known to be stale is dropped here, to save a
-//! log entry. Preempted jobs get their evaluations in the same entry. A plan's weight is its estimated size in KiB; a
-//! plan that is too large for one entry is split (`split_off_excess`).
+//! The state machine rechecks every plan against the state at its position in the Raft log and keeps only what is still
+//! valid, so no node is overcommitted across a leader change. A plan that is already known to be stale is dropped here,
+//! to save a log entry. Preempted jobs get their evaluations in the same entry. A plan's weight is its estimated size
+//! in KiB; a plan that is too large for one entry is split (`split_off_excess`).
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(crate) struct Submission {
     pub(crate) evaluations: Vec<Evaluation>,
 }
 
-/// Writes plans.
+/// Writes plans. The `Metadata` of a batch is its number of plans.
 pub(crate) struct PlanWriter {
     pub(crate) raft: Raft,
     pub(crate) random: RandomSource,

@@ -120,7 +120,7 @@ pub enum Action {
     Remove(ServerId, &'static str),
 }
 
-/// The state that the leader keeps between two passes.
+/// The state that the leader keeps between two calls of `decide`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthHistory {
     /// The time since which each server has been healthy.

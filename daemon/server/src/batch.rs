@@ -34,8 +34,8 @@ pub(crate) trait BatchWriter: Send + 'static {
     /// A batch is closed when the weights of its items reach this.
     const MAX_WEIGHT: usize;
     /// How long the next batch waits for more items after a batch of at least a sixteenth of `MAX_WEIGHT`. A similar
-    /// load is likely to follow, and one large entry is cheaper for every server. There is no wait after a full batch,
-    /// because more items are already queued.
+    /// load is likely to follow, and one large Raft entry is cheaper for every server. There is no wait after a full
+    /// batch, because more items are already queued.
     const LINGER: Duration = Duration::ZERO;
     /// How much an item adds to a batch.
     fn weight(item: &Self::Item) -> usize;
@@ -143,7 +143,7 @@ async fn run<B: BatchWriter>(mut writer: B, raft: Raft, mut receiver: mpsc::Rece
         let (command, metadata) = writer.command(items);
         let raft = raft.clone();
         let mut write: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move { raft.propose(command).await });
-        // The first poll submits the command to the log, which preserves the order of the writes.
+        // The first poll submits the command to the Raft log, which preserves the order of the writes.
         match poll_once(&mut write).await {
             None => in_flight.push_back(PendingWrite { write, responders, metadata }),
             Some(outcome) => respond(&mut writer, outcome, responders, metadata),

@@ -94,7 +94,8 @@ impl BlockedEvaluations {
         actions
     }
 
-    /// Unblocks evaluations after a node of this class joined, became ready or gained capacity at `index`.
+    /// Unblocks evaluations after a node of this computed class joined, became ready or gained capacity at Raft index
+    /// `index`.
     pub fn unblock(&mut self, node: NodeId, class: &SharedStr, index: u64, now: Time) -> Vec<Action> {
         self.prune(now);
         record_change(&mut self.class_changes, class.clone(), index, now);
@@ -197,7 +198,7 @@ fn record_change<K: Ord>(changes: &mut BTreeMap<K, (u64, Time)>, key: K, index: 
     *change = (change.0.max(index), now);
 }
 
-/// The index of the newest state that an evaluation has seen.
+/// The Raft index of the newest state that an evaluation has seen.
 fn seen_index(evaluation: &Evaluation) -> u64 {
     evaluation.create_index.max(evaluation.snapshot_index)
 }

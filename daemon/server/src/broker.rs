@@ -1,8 +1,8 @@
 //! The evaluation broker: decides which evaluation is processed next.
 //!
-//! Evaluations are delivered in priority order, alternating between new and unblocked ones, with one in flight per job.
-//! The broker also handles delayed evaluations, redelivery with backoff up to a limit, and cancellation of superseded
-//! evaluations.
+//! Evaluations are delivered in priority order, alternating between new and unblocked ones, with one in flight per job:
+//! the one that holds the job's slot. The broker also handles delayed evaluations, redelivery with backoff up to a
+//! limit, and cancellation of superseded evaluations.
 //!
 //! This is a pure state machine, driven by the `queue` module. It keeps nothing across a leader change.
 

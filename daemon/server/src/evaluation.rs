@@ -78,7 +78,7 @@ fn runs_on_new_nodes(job: &Job) -> bool {
     job.kind.is_system() && !job.stop && !is_parent(job) && (job.parent_id.is_empty() || !job_is_finished(job))
 }
 
-/// Evaluations for jobs that have allocations on down nodes and no open evaluation.
+/// Evaluations for jobs that have allocations on down nodes and no pending evaluation that can run at once.
 pub fn for_down_nodes(state: &State, random: &RandomSource) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
     let allocations = down.flat_map(|node| state.allocations_by_node(node.id));

@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-/// The maximum number of evaluations deleted in one log entry.
+/// The maximum number of evaluations deleted in one Raft log entry.
 const MAX_DELETES_PER_ENTRY: usize = 2048;
 
 /// Deletes evaluations. Their allocations must be terminal, and the broker must be paused.

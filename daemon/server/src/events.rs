@@ -363,7 +363,7 @@ impl Subscription {
     }
 }
 
-/// Fills the buffer from the log until Raft shuts down.
+/// Fills the buffer from applied Raft entries until Raft shuts down.
 pub(crate) async fn ingest_loop(server: Server) {
     let mut applied = server.raft().events();
     loop {

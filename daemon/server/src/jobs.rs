@@ -341,7 +341,7 @@ fn assign_scaling_policy_ids(server: &Server, job: &mut Job) {
     }
 }
 
-/// The source of the current version, if `job` only starts or stops that version.
+/// The submission (the source text) of the current version, if `job` only starts or stops that version.
 fn inherited_submission(state: &State, job: &Job) -> Option<JobSubmission> {
     let current = state.job(&job.namespace, &job.id).filter(|current| current.stop != job.stop)?;
     if specification_changed(current, &Job { stop: current.stop, ..job.clone() }) {

@@ -1,8 +1,8 @@
 //! The root keyring: the cluster's signing and encryption keys. The first leader generates the first key.
 //!
 //! A root key is an Ed25519 key pair and an AES-256 key, and may have an RSA key for workload identities. Private parts
-//! enter the log only encrypted with a server's keystore key, and exist in plaintext only in memory. `jwks` publishes
-//! the public parts.
+//! enter the Raft log only encrypted with a server's keystore key, and exist in plaintext only in memory. `jwks`
+//! publishes the public parts.
 
 mod cipher;
 mod keystore;

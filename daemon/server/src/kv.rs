@@ -1,4 +1,5 @@
-//! The key-value store behind Consul's KV API. Values are encrypted before they enter the log; keys and flags are not.
+//! The key-value store behind Consul's KV API. Values are encrypted before they enter the Raft log; keys and flags are
+//! not.
 
 pub(crate) mod service;
 

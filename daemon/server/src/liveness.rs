@@ -1,7 +1,7 @@
 //! Node liveness: heartbeat deadlines, and the status that an unresponsive node gets.
 //!
-//! This is a pure state machine. Its inputs are heartbeats, reports of missed keepalives (pings on a node's stream to
-//! its server) and the time, and its output is the nodes to mark down. A reported node is *suspect* until probes
+//! This is a pure state machine. Its inputs are heartbeats, reports of missed keepalives (pings on a node's RPC stream
+//! to its server) and the time, and its output is the nodes to mark down. A reported node is *suspect* until probes
 //! decide. `leader::heartbeats` runs the loop around it.
 
 mod outage;

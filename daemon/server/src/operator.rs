@@ -173,7 +173,7 @@ pub struct ServerHealth {
     pub healthy: bool,
     /// The time since the last contact.
     pub last_contact: Option<std::time::Duration>,
-    /// The index of its last log entry.
+    /// The index of its last Raft log entry.
     pub last_index: u64,
     /// The time since which its health has not changed.
     pub stable_since: nomadd_model::Time,

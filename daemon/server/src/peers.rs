@@ -27,7 +27,8 @@ use crate::server::Server;
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a small request to another server.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a promise to bootstrap with one particular server is binding.
+/// How long a promise to bootstrap the cluster with one particular server is binding; it keeps this server out of a
+/// second new cluster.
 const BOOTSTRAP_PROMISE_TTL: SignedDuration = SignedDuration::from_secs(30);
 /// How long a consistent read waits for this server to apply the read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -192,7 +193,7 @@ impl Server {
         Ok(with_timeout(RPC_TIMEOUT, rpc).await?.index)
     }
 
-    /// Promises to bootstrap with this server and no other. Returns whether the promise is given.
+    /// Promises to bootstrap the cluster with the server `id` and no other. Returns whether the promise is given.
     pub(crate) fn promise_bootstrap(&self, id: NodeId) -> bool {
         if !self.raft().configuration().members.is_empty() {
             return false;

@@ -1,7 +1,8 @@
 //! The leader's evaluation queue: the broker and the blocked evaluations behind one lock.
 //!
 //! It performs the actions of both state machines: it wakes workers, moves evaluations between the two, and collects
-//! status changes in an outbox that `leader::outbox` commits. `leader::enqueue` feeds it the applied changes.
+//! status changes in an outbox that `leader::outbox` commits. `leader::enqueue` feeds it the applied changes. A
+//! *delivery* is an evaluation that was handed to a worker, with the token that the worker acknowledges it with.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -17,8 +17,8 @@ use crate::worker::reblock_if_unchanged;
 
 /// The longest that a dequeue request waits for an evaluation.
 const MAX_DEQUEUE_WAIT: Duration = Duration::from_secs(5);
-/// The token that identifies one delivery of an evaluation carries the Raft term above these bits on the wire, so that
-/// a token from another term is rejected.
+/// The broker (the leader's queue of evaluations) gives each delivery of an evaluation a token. On the wire the token
+/// carries the Raft term above these bits, so that a token from another term is rejected.
 const TERM_SHIFT: u32 = 40;
 
 /// Handles a Raft message.

@@ -5,7 +5,8 @@
 //!
 //! A *tunnel* is a raw byte stream over an RPC connection; a node opens a *reverse* one when a server asks for it. A
 //! *witness* is a node that probes an unresponsive host for the servers. A *command set* is a version of the Raft
-//! commands.
+//! commands. With a *bootstrap promise*, a server agrees to bootstrap the cluster with the caller and no other server.
+//! The `volumes::dispatch` module runs volume operations on nodes.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -86,7 +86,7 @@ struct ServerInner {
     plan_retry_lock: RwLock<()>,
     /// The servers that do not support this server's command set, as of the leader's last check.
     outdated_servers: ArcSwap<Vec<String>>,
-    /// Counts how often the whole state was replaced.
+    /// Counts how often the whole state was replaced, as by a snapshot restore.
     state_replacements: watch::Sender<u64>,
 }
 

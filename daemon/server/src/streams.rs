@@ -25,9 +25,9 @@ const MAX_PENDING_TUNNELS: usize = 4096;
 
 /// A node is unresponsive after this long without a keepalive. It sends one every second.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1900);
-/// A node that closed its stream is reported unless it opens another within this time.
+/// A node that closed its stream is reported as unresponsive unless it opens another within this time.
 const REOPEN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How often an unresponsive node is reported.
+/// How often an unresponsive node is reported to the leader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node is reported after its stream has ended.
 const ENDED_STREAM_RETENTION: Duration = Duration::from_secs(30);
@@ -127,7 +127,8 @@ impl Streams {
         }
     }
 
-    /// Records whether a node's HTTP port is reachable from here. Only then does a failed probe mean anything.
+    /// Records whether a node's HTTP port is reachable from here. Only then does a failed probe of that port mean
+    /// anything.
     pub(crate) fn set_reachability(&self, node: NodeId, reachability: Reachability) {
         let mut inner = self.lock();
         match reachability {

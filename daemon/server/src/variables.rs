@@ -1,4 +1,5 @@
-//! Variables: reads, writes and check-and-set. Items are encrypted before they enter the log; lists come from the state.
+//! Variables: reads, writes and check-and-set. Items are encrypted before they enter the Raft log; lists come from the
+//! state.
 
 pub(crate) mod locks;
 mod validate;

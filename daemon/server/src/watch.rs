@@ -24,7 +24,7 @@ pub struct Subscription {
     /// The node whose tasks limit what is sent, if there is a limit.
     node: Option<NodeId>,
     watcher: Watcher,
-    /// The key's index at the last read, and the rules that filtered it.
+    /// The key's index at the last read, and the ACL rules that filtered it.
     last_read: Option<(u64, Vec<Arc<Acl>>)>,
     /// The hash of the last value, without its index. A copy of the value would cost too much with many subscribers.
     last_sent_hash: Option<Vec<u8>>,

@@ -103,8 +103,8 @@ async fn run_leader_worker(server: Server, slot: usize) {
                 let _ = server.eval_queue().acknowledge(id, delivery.token);
                 continue;
             }
-            // The result of a stale delivery is outdated. For a current one, the nack timer is paused during the
-            // commit.
+            // A delivery (one hand-out of an evaluation to a worker) is stale once the evaluation was redelivered, and
+            // its result is then outdated. For a current one, the nack timer is paused during the commit.
             Ok(evaluations) => match server.eval_queue().pause(id, delivery.token) {
                 Ok(()) => server.evaluations().send(evaluations).await,
                 Err(stale) => Err(EndpointError::server_error(stale.to_string())),

@@ -1,4 +1,4 @@
-//! Turns facts into findings: one pure function per check.
+//! Turns facts (what the doctor has gathered about the host) into findings: one pure function per check.
 
 mod network;
 

@@ -23,7 +23,8 @@ const MAX_PEERS: usize = 16;
 pub struct PersistedPool {
     /// The bound port.
     pub port: u16,
-    /// The client's join addresses as written. Once they change, the rest may belong to another cluster and is dropped.
+    /// The client's join addresses as configured. Once they change, the credentials and peers may belong to another
+    /// cluster and are dropped.
     #[serde(rename = "configured")]
     pub join_addresses: Vec<String>,
     /// The credentials of a client. A server issues its own.

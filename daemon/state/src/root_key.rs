@@ -1,4 +1,4 @@
-//! Root keys as the log stores them: the public part, and the private part wrapped for each server.
+//! Root keys as the Raft log stores them: the public part, and the private part wrapped (encrypted) for each server.
 
 use std::fmt;
 

@@ -29,7 +29,8 @@ use crate::table::services::ServiceKey;
 
 api_struct! {
     /// The first frame. `index_offset` is how far state indexes are ahead of Raft log indexes, `rehearsal_note` is a
-    /// string that only upgrade tests write, and `command_set_2_index` is the index at which command set 2 was enabled.
+    /// string that only upgrade tests write, `command_set_2_index` is the index at which command set 2 was enabled, and
+    /// `service_removed_index` is the latest index at which a service lost its last instance.
     pub struct Header {
         pub marker: SharedStr = "Kind",
         pub index: u64 = "Index",

@@ -27,7 +27,7 @@ use crate::table::services::ServiceTable;
 use crate::table::variables::StoredVariable;
 use crate::watch::Table;
 
-/// The replicated state as of one index of the log.
+/// The replicated state as of one index of the Raft log.
 #[derive(Clone, PartialEq)]
 pub struct State {
     pub(crate) index: u64,
@@ -83,7 +83,8 @@ pub struct State {
 }
 
 impl State {
-    /// The state before the first entry of the log: the built-in namespace and node pools, Nomad's scheduler settings.
+    /// The state before the first entry of the Raft log: the built-in namespace and node pools, Nomad's scheduler
+    /// settings.
     pub fn new() -> Self {
         let mut state = Self {
             index: 0,
@@ -152,8 +153,8 @@ impl State {
         index.max(min_index)
     }
 
-    /// A lower bound for all table indexes: the index of the last restore. It matters for tables that are written only
-    /// once.
+    /// A lower bound for all table indexes: the index of the last snapshot restore. It matters for tables that are
+    /// written only once.
     pub fn min_table_index(&self) -> u64 {
         self.table_indexes.into_iter().take(Table::FIRST_SET_COUNT).min().unwrap_or(0)
     }
@@ -163,8 +164,8 @@ impl State {
     pub fn restore_at(&mut self, log_index: u64, replaced: &Self) {
         self.index = replaced.to_state_index(log_index).max(self.index + 1);
         self.index_offset = self.index - log_index;
-        // Tables of later command sets are covered by `min_table_index`, so that a snapshot of the first set never
-        // lists them.
+        // Tables of later command sets are covered by `min_table_index`, so that a snapshot of the first command set
+        // never lists them.
         self.table_indexes[..Table::FIRST_SET_COUNT].fill(self.index);
     }
 }

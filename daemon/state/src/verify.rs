@@ -1,8 +1,8 @@
 //! Checks the state's consistency by recomputing every index, count and total from the stored objects.
 //!
 //! Tests use this, including the deterministic whole-cluster simulation. It is never called while serving requests. A
-//! pin counts the allocations that refer to a job version. A released allocation holds no resources although it is not
-//! terminal.
+//! pin counts the allocations that refer to a job version. An allocation is live if neither its desired nor its client
+//! status is terminal. A released allocation holds no resources although it is not terminal.
 
 mod workloads;
 

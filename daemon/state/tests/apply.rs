@@ -1,6 +1,7 @@
 //! Scenarios for `apply`: jobs, plans, client updates and deployments.
 //!
-//! Job status, the fit check and deployments follow Nomad's rules. Property tests are in `properties.rs`.
+//! Job status, the check that a plan's placements fit their nodes, and deployments follow Nomad's rules. Property tests
+//! are in `properties.rs`.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
@@ -22,7 +23,7 @@ mod apply {
 
 const NODE: NodeId = NodeId([1; 16]);
 
-/// A state with a simulated clock and log index.
+/// A state with a simulated clock and Raft log index.
 struct TestCluster {
     state: State,
     index: u64,

@@ -13,7 +13,7 @@ const MAX_BYTES_PER_INSTANCE: usize = 600;
 
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts live bytes, each block rounded up to 16 as allocators do.
+/// Counts live bytes, each heap allocation rounded up to 16 as allocators do.
 struct CountingAllocator;
 
 // SAFETY: every call is passed on to the system allocator unchanged.

@@ -102,7 +102,7 @@ pub(crate) struct TargetTask {
     pub cgroups: Vec<PathBuf>,
     /// The PID and start time of its main process.
     pub start_report: StartReport,
-    /// The state directory of the task's monitor process.
+    /// The state directory of the task's executor.
     pub state_directory: PathBuf,
 }
 

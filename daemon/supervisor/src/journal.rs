@@ -2,7 +2,7 @@
 //! by time use the journal.
 //!
 //! Each reader runs one `journalctl` process, started without a shell and killed with the reader. A query only ever
-//! returns lines of one job. Called by `client`.
+//! returns lines of one job. The `nomadd_client` crate calls this module.
 
 use std::io;
 use std::path::Path;
@@ -42,7 +42,7 @@ pub struct Query {
     pub group: Option<String>,
     /// Only lines of this task.
     pub task: Option<String>,
-    /// Only lines of this stream.
+    /// Only lines of this output stream: stdout or stderr.
     pub stream: Option<Stream>,
     /// The inclusive start time.
     pub since: Option<Time>,

@@ -156,7 +156,7 @@ pub struct LogSpec {
     pub directory: PathBuf,
     /// The task's name, the first part of the files' names.
     pub task: String,
-    /// How many files of a stream are kept.
+    /// How many files are kept for each of stdout and stderr.
     pub max_files: u64,
     /// The length of a full file in bytes.
     pub max_file_size_bytes: u64,

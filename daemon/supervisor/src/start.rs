@@ -61,7 +61,8 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    /// The cgroups cannot be planned.
+    /// The task's cgroups cannot be determined: a configured cgroup or core list is invalid, or a parent cgroup cannot
+    /// be created.
     #[error("cannot apply the task's resource limits")]
     CgroupPlan(#[from] CgroupError),
     /// A cgroup cannot be created, configured or joined.

@@ -404,7 +404,8 @@ impl Supervisor for Systemd {
         }
         let control_directory =
             self.service_manager.control_directory(&self.parent_slice.for_allocation(&id.allocation));
-        // The directory rarely exists. systemd restores the slice's CPU weight from it on a reload.
+        // systemd stores the properties that were set on the loaded slice in this directory, and restores the slice's
+        // CPU weight from it on a reload. It rarely exists.
         if control_directory.exists() && !self.has_sibling_units(id).await {
             drop(self.executors.blocking_pool.run(move || fs::remove_dir_all(control_directory)).await);
         }

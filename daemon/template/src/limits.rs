@@ -16,7 +16,8 @@ pub(crate) const MAX_DELIMITER_BYTES: usize = 32;
 pub(crate) const MAX_GENERATED_ITEMS: usize = 1_000_000;
 pub(crate) const MAX_EVALUATION_STEPS: u64 = 20_000_000;
 pub(crate) const MAX_CALL_DEPTH: usize = 1000;
-/// The Go and tera parsers and the Go evaluator recurse. Only the stack pages that are touched use memory.
+/// The stack size for rendering: the parsers of Go templates and tera templates and the Go template evaluator recurse.
+/// Only the stack pages that are touched use memory.
 pub(crate) const STACK_BYTES: usize = 64 << 20;
 
 pub(crate) fn output_too_large() -> TemplateError {

@@ -43,7 +43,8 @@ impl RenderPass {
         self.dependencies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the value of a key. If it has not been fetched yet, `name` is recorded as missing.
+    /// Returns the cluster data (such as a service or a variable) that `key` names. If it has not been fetched yet,
+    /// `name` is recorded as missing.
     pub fn read(&self, key: DataKey, name: &str) -> Option<&DataValue> {
         let value = self.inputs.data.get(&key);
         let mut dependencies = self.dependencies();

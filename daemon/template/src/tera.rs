@@ -18,8 +18,8 @@ const TEMPLATE_NAME: &str = "template";
 const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 /// tera's parser recurses once for each `elif`.
 const MAX_ELIFS: usize = 500;
-/// For each unknown name tera copies the template and stores a report with its line. These limits bound the total size
-/// of the copies and of the reports.
+/// For each unknown name tera copies the template and stores an error report that quotes the name's line. These limits
+/// bound the total size of the copies and of the reports.
 const MAX_COPIED_BYTES: usize = 1 << 28;
 const MAX_REPORTED_BYTES: usize = 1 << 24;
 

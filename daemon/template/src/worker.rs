@@ -59,7 +59,7 @@ pub fn exceeded_limit(status: ExitStatus) -> Option<TemplateError> {
     Some(TemplateError::new(ErrorKind::Limit, message))
 }
 
-/// Runs the worker.
+/// Runs the worker. `sockaddr` expands go-sockaddr templates, such as `{{ GetPrivateIP }}`.
 pub fn main(sockaddr: SockaddrFn) -> ExitCode {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || serve(sockaddr));
     match thread.map(std::thread::JoinHandle::join) {

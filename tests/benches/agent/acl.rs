@@ -58,7 +58,7 @@ async fn measure_rates(agent: &Agent, token: &str, round: usize) -> (f64, f64) {
     (measure_reads(connections, "/v1/job/r0-7", token).await.0, writes)
 }
 
-/// The time from deleting a token on a server until a stream that it authorised on a client is closed.
+/// The time from deleting a token on a server until a streaming HTTP response that it authorised on a client is closed.
 pub async fn revocation() {
     let mut servers = [server("s1", 1, "")];
     let mut node = client("c1", &servers);

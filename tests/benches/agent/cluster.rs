@@ -225,7 +225,7 @@ async fn job_throughput(follower: &Agent) {
     print_result("jobs of 1 KiB through a follower", "jobs/s", GoalDirection::Higher, &[rate], 5_000.0, workload);
 }
 
-/// Join time and idle cost of a client in a cluster of 5,000 nodes.
+/// Join time and idle CPU and memory use of a client in a cluster of 5,000 nodes.
 pub async fn client_join_and_idle_cost() {
     let mut cluster = Cluster::form(3, 0).await;
     let rpc_addresses: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();

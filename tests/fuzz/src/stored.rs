@@ -1,5 +1,5 @@
 //! Fuzz targets for stored data: the Raft log, its commands, snapshots, and the records of executors (the per-task
-//! monitor processes).
+//! monitor processes). Each returns whether the input parsed.
 //!
 //! Each input is tried as it is and again with repaired checksums, since few mutations would get past them.
 
@@ -9,7 +9,7 @@ use nomadd_state::{Command, State, snapshot as stored};
 
 use crate::fix_checksums;
 
-/// A segment of the log, with the commands in it.
+/// A segment of the Raft log, with the commands in it.
 pub fn log_segment(data: &[u8]) -> bool {
     let _unrepaired = nomadd_raft::check_segment(data);
     let mut repaired = data.to_vec();

@@ -1,5 +1,5 @@
-//! A background workload that writes through all servers of a lab cluster (on test hosts in Linux namespaces) and
-//! records which writes were acknowledged.
+//! A background workload that writes through all servers of a lab cluster (whose hosts are Linux namespaces on this
+//! machine) and records which writes were acknowledged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! The c1m load test: places up to a million allocations with three servers that write their state to disk, and
-//! simulated nodes. Measures speed and cost, and checks that every server still has all allocations after SIGKILL.
+//! The c1m ("one million containers") load test: places up to a million allocations with three servers that write their
+//! state to disk, and simulated nodes. Measures speed and cost, and checks that every server still has all allocations
+//! after SIGKILL.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -369,7 +370,7 @@ pub async fn raft_term(server: &Agent) -> u64 {
     health["Servers"].as_array().into_iter().flatten().filter_map(|entry| entry["LastTerm"].as_u64()).max().unwrap_or(0)
 }
 
-/// How often each server has synced its log.
+/// How often each server has synced its Raft log to disk.
 async fn log_sync_counts(servers: &[Agent]) -> Vec<u64> {
     let mut totals = Vec::new();
     for server in servers {

@@ -1,4 +1,5 @@
-//! One simulated node for load tests: its registration, its heartbeats, its streams, and its mock tasks.
+//! One simulated node for load tests: its registration, its heartbeats, its allocation subscription and control stream,
+//! and its mock tasks.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;

@@ -53,8 +53,8 @@ fn read_vec(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Serves a disk until the emulator disconnects. A power cut increments the storage's generation, and requests are
-/// ignored from then on.
+/// Serves a disk until the emulator disconnects. `generation` is the value that the storage's counter of attaches and
+/// power cuts had when this connection was made; once the counter has changed, requests are ignored.
 pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> io::Result<()> {
     let mut output = stream.try_clone()?;
     let mut input = BufReader::new(stream);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 const AGENT_CONFIG: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  cpu_total_compute = 2000\n}\n";
 
-/// A shell command that prints the tasks' standard output.
+/// A shell command that prints the tasks' standard output. `/lab/own` is the host's persistent directory.
 const PRINT_LOGS: &str = "cat $(find /lab/own/data -path '*/alloc/logs/t.stdout.0') /dev/null";
 
 fn job(id: &str, config: &Value) -> Value {

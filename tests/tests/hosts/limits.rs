@@ -1,6 +1,7 @@
 //! CPU, memory, I/O and process limits of tasks, as the kernel of a systemd host reports them.
 //!
-//! Runs in a lab: test hosts in Linux namespaces on a private bridge.
+//! Runs in a lab: test hosts in Linux namespaces on a private bridge. `/lab/own` is a host's directory that survives
+//! reboots.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Lab, SystemdHost, with_lab};

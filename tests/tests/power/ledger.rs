@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 /// The number of concurrent writers.
 const WRITERS: u64 = 4;
-/// The timeout for one write, or for all writes before a cut, on a starved machine.
+/// The timeout for one write, or for all writes before a power cut, on an overloaded machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server's content: the description of each namespace, the name of each job.

@@ -22,7 +22,7 @@ const DISK_MIB: u64 = 640;
 /// The guest's memory.
 const MEMORY_MIB: u32 = 512;
 
-/// Takes a snapshot and truncates the log every few writes.
+/// The agent's configuration: it takes a snapshot and truncates the Raft log every few writes.
 const CONFIGURATION: &str = r#"name = "machine"
 data_dir = "/data/nomadd"
 bind_addr = "10.0.2.15"
@@ -182,7 +182,7 @@ impl Server {
         self.machine.as_ref().map(Vm::console_tail).unwrap_or_default()
     }
 
-    /// The server's content, without the built-in objects.
+    /// The namespaces and jobs that the server stores, without the built-in ones.
     pub async fn content(&self) -> Content {
         let mut content = Content::new();
         let api = self.api();

@@ -66,7 +66,7 @@ async fn a_finished_batch_job_reruns_only_in_the_documented_ways() {
     assert_eq!(agent.allocations("good").await.len(), 4);
 }
 
-/// Shorter than the run time of a waiting task.
+/// Expires long before a task that runs `sleep 1000` ends.
 const SHORT_MAX_RUN_DURATION: &str = "max_run_duration = \"1s\"\n";
 /// A constraint that no node meets.
 pub const UNSATISFIABLE_CONSTRAINT: &str =

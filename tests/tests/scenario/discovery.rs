@@ -15,7 +15,7 @@ use nomadd_tests::{Agent, wait_until};
 use super::containers::{run_job, until_allocation_status};
 
 const UPSTREAM_DNS: &str = "10.99.0.53";
-/// The test harness disables the listeners; these are the agent's defaults.
+/// The test harness disables the DNS and Consul API listeners; these are the agent's default addresses for them.
 const LISTENERS: &str =
     "discovery {\n  dns_address = \"127.0.0.1:8600\"\n  consul_api_address = \"127.0.0.1:8500\"\n}\n";
 

@@ -97,8 +97,8 @@ async fn vm_boots_its_image_forwards_ports_and_honours_graceful_shutdown() {
     );
 }
 
-/// A guest with a guest agent: it prints the devices that it finds, and powers off on request. The cloud kernel has no
-/// driver for shared directories, so only their devices are visible.
+/// A guest with a QEMU guest agent: it prints the devices that it finds, and powers off on request. Debian's cloud
+/// kernel has no driver for shared directories, so only their devices are visible.
 const GUEST_SCRIPT: &str = r#"
 insmod /modules/virtio_console.ko
 grep -q 0x0009 /sys/bus/virtio/devices/*/device && echo "there is a shared folder"

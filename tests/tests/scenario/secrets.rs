@@ -41,7 +41,7 @@ async fn private_keys_are_in_no_log_and_no_snapshot() {
 
     assert!(
         other_files.iter().any(|path| process::file_contains(path, &public_key)),
-        "the search finds the public key in the log"
+        "the search finds the public key in the Raft log"
     );
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into_bytes();
     let secrets = [

@@ -103,7 +103,7 @@ pub async fn remove_server(workload: &Workload, id: ServerId, timeout: Duration)
     workload.trace.log(format!("the operator asked s{index} to remove {id}: {result:?}"));
 }
 
-/// Keeps removing the old identities of servers that came back with a new ID; only then is the new one admitted.
+/// Keeps removing the old Raft IDs of servers that came back with a new ID; only then is the new one admitted.
 pub async fn remove_replaced_servers(workload: Arc<Workload>, net: Arc<Net>) {
     loop {
         tokio::time::sleep(net.random.duration_between_ms(300, 2000)).await;

@@ -39,7 +39,7 @@ pub struct Host {
     pub start_count: u64,
     /// The offset of its wall clock.
     pub skew_ms: Arc<AtomicI64>,
-    /// Its disk has lost the log but still has the server's ID.
+    /// Its disk has lost the Raft log but still has the server's ID.
     pub log_lost: bool,
     disk_images: Vec<(tokio::time::Instant, DiskImage)>,
     keystore_dir: tempfile::TempDir,
@@ -186,8 +186,8 @@ impl Host {
         }
     }
 
-    /// Deletes the log, but keeps the server's ID (`version.json`) and the marker that it had a log (`member`). The
-    /// server must then refuse to take part in Raft.
+    /// Deletes the Raft log, but keeps the server's ID (`version.json`) and the marker that it had a log (`member`).
+    /// The server must then refuse to take part in Raft.
     pub fn lose_log(&mut self) {
         self.storage.wipe(&["version.json", "member"]);
         self.disk_images.clear();

@@ -18,7 +18,7 @@ use super::workload::Workload;
 /// The scheduled end of a fault.
 enum Recovery {
     Restart(usize),
-    /// The operator empties the data directory of a server that lost its log.
+    /// The operator empties the data directory of a server that lost its Raft log.
     ReplaceDisk(usize),
     /// The server restarts at another address.
     ChangeAddress(usize),
@@ -59,8 +59,8 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(100);
 type StepResult = Result<(), Vec<String>>;
 
 impl Nemesis {
-    pub fn new(random: Random, net: &Arc<Net>, workload: &Arc<Workload>, node_addresses: &[FakeNode]) -> Self {
-        let node_addresses = node_addresses.iter().map(|node| node.address.clone()).collect();
+    pub fn new(random: Random, net: &Arc<Net>, workload: &Arc<Workload>, nodes: &[FakeNode]) -> Self {
+        let node_addresses = nodes.iter().map(|node| node.address.clone()).collect();
         let (net, workload, last_disk_image_at) = (Arc::clone(net), Arc::clone(workload), Instant::now());
         let next_fault_at = last_disk_image_at + Duration::from_millis(500);
         Self {
@@ -109,7 +109,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Empties the data directory of a server that lost its log.
+    /// Empties the data directory of a server that lost its Raft log.
     async fn replace_disk(&mut self, hosts: &mut [Host], index: usize) -> StepResult {
         self.log(format!("the operator gives s{index} an empty directory"));
         hosts[index].crash();

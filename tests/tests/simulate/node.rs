@@ -51,7 +51,7 @@ struct Inner {
     /// Whether allocations fail at random.
     fails_allocations: bool,
     batches_sent: u64,
-    /// The number of the newest batch.
+    /// The sequence number of the last attempt to send a batch of reports.
     batch_number: u64,
 }
 

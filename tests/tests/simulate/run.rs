@@ -1,5 +1,8 @@
 //! One simulation run: a cluster forms, serves a workload while the `Nemesis` injects faults, heals (all faults end),
 //! and is checked. The seed determines everything. A `Mutant` is a deliberate defect that the checks must detect.
+//!
+//! The filler job competes with the other jobs for node capacity. A marker is a number in a job's meta that identifies
+//! the write.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -266,8 +266,8 @@ pub async fn run_user(workload: Arc<Workload>, number: u64) {
     }
 }
 
-/// A worker that bypasses the broker: it plans from a stale state and submits to the current leader, as a deposed
-/// leader's worker may.
+/// A worker that bypasses the evaluation broker: it plans from a stale state and submits to the current leader, as a
+/// deposed leader's worker may.
 pub async fn run_rival_scheduler_worker(workload: Arc<Workload>) {
     let mut number = 0_u64;
     while !workload.is_stopped() {
@@ -283,8 +283,8 @@ pub async fn run_rival_scheduler_worker(workload: Arc<Workload>) {
     }
 }
 
-/// An autoscaler that records events and changes no count. Each write appends to a list, so unlike nearly every other command it
-/// leaves a trace when a server applies it twice.
+/// An autoscaler that records events and changes no count. Each write appends to a list, so unlike nearly every other
+/// command it changes the state again when a server applies it twice.
 pub async fn run_autoscaler(workload: Arc<Workload>, random: Random) {
     while !workload.is_stopped() {
         tokio::time::sleep(random.duration_between_ms(100, 500)).await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::files::repo_root;
 
-/// Each crate and the workspace crates that it may depend on, apart from the shared helpers. The graph has no cycles.
+/// Each crate and the workspace crates that it may depend on, apart from the utility crates. The graph has no cycles.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("text", &[]),
     ("fs", &[]),
@@ -75,7 +75,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &["model"]),
 ];
 
-/// Shared helpers that any crate may use, subject to the rule for `PURE_CRATES`.
+/// Utility crates that any crate may use, subject to the rule for `PURE_CRATES`.
 const SHARED_HELPERS: &[&str] = &["text", "fs", "http1"];
 
 /// Crates without tokio, clock, randomness, files or sockets. They may not depend on the crates of the next list.

@@ -42,8 +42,8 @@ impl JobOutcome {
 /// Waits until a batch job is dead, or until all desired allocations of another job are running. If a task failed, its
 /// exit code is returned.
 ///
-/// `register_index` is the index of the registration. If it left a finished batch job unchanged and placed nothing, the
-/// result is a failure with the code [`EXIT_NOTHING_RAN`].
+/// `register_index` is the Raft index at which the job was registered. If that left a finished batch job unchanged and
+/// placed nothing, the result is a failure with the code [`EXIT_NOTHING_RAN`].
 pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) -> CommandResult {
     monitor::print_heading(context, &format!("Waiting for job {id:?}"));
     let path = format!("/v1/job/{}", nomadd_api::encode_path_segment(id));

@@ -43,7 +43,7 @@ pub struct Detach {
     /// Volume ID and node ID, or their prefixes
     #[arg(value_name = "VOLUME NODE")]
     positionals: Vec<String>,
-    /// Release them without the node's confirmation; if it still writes, a second writer can corrupt the volume
+    /// Release the claims without the node's confirmation; if it still writes, a second writer can corrupt the volume
     #[arg(long)]
     force: bool,
 }

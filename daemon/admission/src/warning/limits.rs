@@ -15,7 +15,7 @@ pub(super) fn check(job: &Job, nodes: &[&Node]) -> Vec<String> {
     warnings
 }
 
-/// Validation counts one stream of one task, as Nomad does. This counts stdout and stderr of all tasks.
+/// Job validation counts only stdout or stderr of one task, as Nomad does. This counts both, for all tasks.
 fn log_storage_warning(group: &TaskGroup) -> Option<String> {
     let disk = group.ephemeral_disk.size_mb;
     let logs = || group.tasks.iter().map(|task| &task.log_config).filter(|logs| !logs.disabled);

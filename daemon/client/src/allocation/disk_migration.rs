@@ -36,9 +36,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 const BLOCKING_QUERY_WAIT: &str = "60s";
 /// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// A stream without progress for this long counts as interrupted.
+/// A download without progress for this long counts as interrupted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a stream may wait to start. Nodes transfer only a few disks at a time, and these can be large.
+/// How long a transfer may wait to start. Nodes transfer only a few disks at a time, and these can be large.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The first delay before a failed request is retried.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub const MAX_PREDECESSORS: usize = 16;
 const NO_PATH_PREFIX: &str = "No path to node";
 /// The size limit of a response that describes an allocation.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
-/// How many chunks of a stream are buffered.
+/// How many chunks of an archive are buffered.
 const CHANNEL_CAPACITY: usize = 8;
 /// The staging directory inside the new allocation's directory.
 const STAGING_DIR: &str = ".previous";
@@ -128,7 +128,7 @@ pub struct MigrationParams {
     pub directory: AllocationDirectory,
     /// The tasks of the group.
     pub task_names: Vec<String>,
-    /// The size limit of the content.
+    /// The size limit of the migrated files, in bytes.
     pub max_bytes: u64,
 }
 

@@ -2,12 +2,13 @@
 //! the state.
 //!
 //! There is one tokio task per allocation. It sets the desired state of one `TaskRunner` per task (module `tasks`) and
-//! calls the allocation's hooks (module `hooks`). `prev_alloc` and `memory_gate` precede a first start, `adopt`
-//! reattaches to running tasks after a restart of the agent, `request` serves restarts and signals, and `report`
-//! updates the servers.
+//! calls the allocation's hooks (module `hooks`). Before a first start, `prev_alloc` waits for the allocation's
+//! predecessors and `memory_gate` for free memory on the node. `adopt` reattaches to running tasks after a restart of
+//! the agent, `request` serves restarts and signals, and `report` updates the servers.
 //!
-//! A *suspended* allocation was stopped by a host shutdown or reboot. It starts again once a server *confirms* it, by
-//! sending it to the node again. An *executor* is the monitor process of one task.
+//! An *assignment* is the allocation as the servers send it to the node, with its job. A *suspended* allocation was
+//! stopped by a host shutdown or reboot. It starts again once a server *confirms* it, by sending it to the node again.
+//! An *executor* is the monitor process of one task.
 
 mod adopt;
 mod event_log;
@@ -405,7 +406,7 @@ impl AllocRunner {
             self.task_runners.values().for_each(TaskControl::update);
         }
         if update_kind == UpdateKind::Resync {
-            // Servers may have been restored from a snapshot, and nothing else would correct their registry.
+            // Servers may have been restored from a snapshot, and nothing else would correct their service registry.
             self.services.resend();
         }
         let server_status = self.server_status();

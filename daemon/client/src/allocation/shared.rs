@@ -99,7 +99,7 @@ pub struct RunningTask {
 pub enum RunnerMessage {
     /// The servers sent a new assignment, which is in [`AllocView::assigned`].
     Assigned(UpdateKind),
-    /// A task started.
+    /// A task started, with its process and any warnings from the driver.
     TaskStarted(SharedStr, Handle, Vec<String>),
     /// A task failed to start.
     StartFailed(SharedStr, StartFailure),

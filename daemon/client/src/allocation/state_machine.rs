@@ -1,7 +1,7 @@
 //! The state machine of an allocation, on top of those of its tasks: lifecycle order, stop order, health and status.
 //!
 //! Inputs in, actions out; time and the random seeds for restart jitter are parameters. `runner.rs` performs the
-//! actions.
+//! actions. `GroupRules` and `TaskRules` hold the job's settings for the group and for one task.
 //!
 //! A host shutdown *suspends* an allocation: its tasks stop, and start again after the boot if the servers confirm it.
 

@@ -310,7 +310,8 @@ impl TaskStateMachine {
         }
     }
 
-    /// Resets the task so that it runs again after the boot, unless it is a main task that had finished by itself.
+    /// After a stop for a host shutdown, resets the task so that it runs again after the boot, unless it is a main task
+    /// that had finished by itself.
     pub fn suspend(&mut self) {
         let was_done =
             self.stored.kill_mode == KillMode::None && self.rules.role == LifecycleRole::Main && self.is_dead();

@@ -1,4 +1,5 @@
-//! Builds the environments of an allocation's group and tasks from the job, the node and what hooks have added.
+//! Builds the environment variables of an allocation's group and tasks from the job, the node and what hooks have
+//! added.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

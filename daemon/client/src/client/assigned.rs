@@ -18,7 +18,8 @@ use crate::allocation::shared::{
 };
 use crate::updates::Urgency;
 
-/// How many allocations a subscription lists as known. A request could hold twice as many; the servers resend the rest.
+/// How many allocations the node's subscription to its assignments lists as known. A request could hold twice as many;
+/// the servers resend the rest.
 const MAX_KNOWN_ALLOCATIONS: usize = 4096;
 
 impl ClientInner {

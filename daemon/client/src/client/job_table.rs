@@ -1,6 +1,7 @@
 //! Gives each assigned allocation a copy of its job that has only the allocation's own task group.
 //!
-//! The copy is persisted and compared once per allocation, so the whole job would cost quadratically in the number of groups.
+//! The copy is persisted and compared once per allocation, so the whole job would cost quadratically in the number of
+//! groups. "The message" is one update of the node's allocations from a server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -118,7 +118,7 @@ pub fn current_addresses(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
     Some((node, interfaces.into_iter().flat_map(|interface| interface.addresses).collect()))
 }
 
-/// Replaces the node's interfaces and addresses. `route_interface` is the interface of the default route.
+/// Replaces the node's interfaces and addresses. `uplink` is `None` without a default route.
 fn set_addresses(
     node: &mut Node,
     config: &ClientConfig,

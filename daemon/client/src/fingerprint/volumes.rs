@@ -62,7 +62,7 @@ fn warn_missing(name: &str, path: &str) {
     tracing::warn!("host_volume {name:?}: {path} does not exist; the volume is not offered to jobs until it does");
 }
 
-/// A probe that has no result while the path is missing.
+/// Like `path_exists`, but `None` while the path is missing, so that probing continues until it appears.
 fn pending_until_exists(path: &Path) -> Option<bool> {
     path_exists(path).filter(|exists| *exists)
 }

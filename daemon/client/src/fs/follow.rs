@@ -1,4 +1,5 @@
-//! Streams one file in frames, optionally following appends, truncation and deletion.
+//! Streams one file in frames (the chunks of Nomad's file streaming API), optionally following appends, truncation and
+//! deletion.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;

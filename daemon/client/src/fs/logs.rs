@@ -39,7 +39,7 @@ struct CurrentFile {
     is_rotated: bool,
 }
 
-/// The files of a stream, looked up in a directory that was resolved beneath the allocation's.
+/// The log files of a task's stdout or stderr, looked up in a directory that was resolved beneath the allocation's.
 fn list_log_files(root: &ConfinedRoot, task: &str, stream: Stream) -> Result<Vec<LogFile>, FsError> {
     let directory = match root.open_directory(LOG_DIR) {
         Ok(directory) => directory,

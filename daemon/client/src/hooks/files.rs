@@ -27,7 +27,7 @@ pub(crate) enum BadDestination {
     ControlCharacter,
 }
 
-/// The base directory of the paths in a task's blocks, and the directory that confines them.
+/// The base directory of the paths in a task's HCL blocks, such as `template`, and the directory that confines them.
 #[derive(Clone, Debug)]
 pub(crate) struct Sandbox {
     pub alloc_dir: PathBuf,

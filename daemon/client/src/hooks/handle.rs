@@ -162,7 +162,7 @@ impl AllocHandle {
     pub fn set_volume(&self, name: &str, volume: MountedVolume) {
         self.shared.hook_data().volumes.insert(name.to_owned(), volume);
     }
-    /// A volume that a hook has made available.
+    /// A volume that a hook has made available with `set_volume`.
     pub fn volume(&self, name: &str) -> Option<MountedVolume> {
         self.shared.hook_data().volumes.get(name).cloned()
     }

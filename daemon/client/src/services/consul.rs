@@ -1,5 +1,8 @@
 //! Registers the node's services of provider consul with an external Consul agent. Requests are retried during a Consul
 //! outage.
+//!
+//! After nomadd restarts, an allocation's services are left as they are until its *adoption* has finished, that is,
+//! until the client has taken over its running tasks again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! When a Vault token or secret is renewed, and when it is replaced. Pure.
+//! Computes when a Vault token or secret is renewed, and when it is replaced. It does no I/O.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Prints timings: `cargo test -p nomadd-client --test client -- --ignored measure --nocapture`. Nothing is asserted,
-//! because the figures depend on the machine.
+//! because the figures depend on the machine. To *adopt* a task is to reattach to it after an agent restart.
 
 use std::time::{Duration, Instant};
 

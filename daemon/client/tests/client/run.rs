@@ -553,7 +553,7 @@ async fn an_allocation_waits_for_a_deleted_one_with_the_same_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_allocation_waits_for_memory_used_by_an_unrelated_stopping_one() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
-    // Each has 64 MB.
+    // Each allocation requests 64 MB.
     let agent = TestAgent::start_with(&server, &dir, |config| config.memory_total_mb = Some(100)).await;
     let order = dir.path().join("order");
     let slow = slow_to_stop("t", &format!("sleep 0.3; echo first >> {}", order.display()));

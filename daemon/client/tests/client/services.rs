@@ -1,4 +1,5 @@
 //! Services and checks on real processes: registration, health, restarts, in-place updates and a restart of the agent.
+//! An adopted task is one that a restarted agent has reattached to.
 
 use std::sync::Arc;
 

@@ -36,8 +36,8 @@ impl Decoder {
             .labeled_blocks("host_network")
             .map(|(name, network)| {
                 let interface = network.text_or("interface", "");
-                // A template without a result is kept unexpanded. It then matches no interface, whereas an empty name
-                // would match all.
+                // An address template (go-sockaddr syntax) without a result is kept unexpanded. It then matches no
+                // interface, whereas an empty name would match all.
                 let expanded_interface = address::expand(&interface, interfaces)
                     .ok()
                     .filter(|expanded_interface| !expanded_interface.is_empty());
@@ -159,7 +159,7 @@ impl Decoder {
         text
     }
 
-    /// Resolves `network_interface`, which is a name or a template.
+    /// Resolves `network_interface`, which is a name or an address template.
     fn network_interface(&mut self, block: Block<'_>, text: &str, interfaces: &Interfaces) -> String {
         let name = address::expand(text, interfaces).and_then(|name| match name.trim() {
             "" if !text.is_empty() => Err(format!("{text:?} matches no network interface of this host")),

@@ -29,7 +29,7 @@ pub struct Query {
     pub separator: String,
     pub flags: u64,
     pub cas: Option<u64>,
-    /// Whether the request acquires or releases a lock.
+    /// Whether the request acquires or releases a lock, which needs a Consul session.
     pub uses_session: bool,
 }
 

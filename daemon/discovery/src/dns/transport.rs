@@ -21,7 +21,8 @@ const MAX_PENDING_QUERIES: usize = 1024;
 pub const MAX_CONNECTIONS: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers the queries that arrive on a socket. Peers for which `classify` returns `None` are ignored.
+/// Answers the queries that arrive on a socket. `classify` maps a peer's address to its `Caller` (such as local or
+/// remote), which decides what it may resolve. Peers for which it returns `None` are ignored.
 pub async fn serve_udp(
     socket: UdpSocket,
     responder: Arc<Responder>,

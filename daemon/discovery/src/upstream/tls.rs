@@ -1,4 +1,4 @@
-//! The TLS settings of an [`Endpoint`].
+//! The TLS settings of an [`Endpoint`], the address of an external service that the agent calls.
 
 use std::fmt::Display;
 use std::path::Path;

@@ -101,7 +101,7 @@ impl Service {
 }
 
 impl Address {
-    /// Splits `IP` or `IP:PORT`.
+    /// Parses `IP` or `IP:PORT`.
     pub fn parse(text: &str) -> Self {
         match text.parse::<SocketAddr>() {
             Ok(socket) => Self { address: socket.ip().to_string(), port: socket.port() },

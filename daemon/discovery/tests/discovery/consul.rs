@@ -1,4 +1,4 @@
-//! The Consul API over HTTP.
+//! The Consul-compatible HTTP API that the agent serves.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 
 use crate::support::{catalog_value, service_key, start_agent, web_service};
 
-/// A backend with four keys. A token is the name of the namespace whose services it may read; the empty token may read
-/// everything.
+/// A stand-in for the agent's access to the servers, with four KV keys. A token is the name of the namespace whose
+/// services it may read; the empty token may read everything.
 struct FakeBackend;
 
 struct SingleNamespacePermissions(String);

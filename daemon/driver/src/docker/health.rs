@@ -145,7 +145,8 @@ pub async fn watch(
         working_directory: PathBuf::from("/"),
         user: None,
     };
-    // An adopted container gets a new start period, which at worst delays the first report.
+    // A container that was already running when the agent restarted gets a new start period, which at worst delays the
+    // first report.
     let started_at = Instant::now();
     let mut tracker = HealthTracker::new();
     loop {

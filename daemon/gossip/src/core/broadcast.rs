@@ -52,7 +52,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Remembers the versions of at most `max` names.
+    /// Remembers the versions of at most `max_names` names.
     pub fn new(max: usize) -> Self {
         Self { state: Arc::default(), max_entries: max.saturating_mul(3) }
     }

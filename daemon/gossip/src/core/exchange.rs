@@ -106,7 +106,8 @@ impl Core {
         }
     }
 
-    /// A joining member never displaces a present one of the same name. In other exchanges the older member wins.
+    /// A joining member never displaces one of the same name that is alive or leaving. In other exchanges the older
+    /// member wins.
     fn conflicting_name_holder(&self, from: &Identity, request: &Request) -> Option<SocketAddr> {
         let record = self.table.get(&from.name)?;
         let is_taken = record.identity.address != from.address && record.status.is_present();

@@ -1,4 +1,5 @@
-//! Merges another gossip member's list into this one's, and into that of foca, the SWIM library.
+//! Merges another gossip member's list into this one's, and into that of foca, the SWIM library. `Core` is this
+//! member's state machine.
 //!
 //! A member's generation increases whenever it restarts or refutes its death, and a higher one supersedes a lower one.
 //! Within a generation, a member that left or failed does not return, but a "failed" entry counts only as a suspicion,

@@ -15,7 +15,7 @@ pub enum TimerKind {
     Sync,
     /// Dial a failed member.
     Reconnect,
-    /// Reap expired state.
+    /// Reap expired state, such as members that left or failed long ago.
     Housekeeping,
 }
 

@@ -20,7 +20,7 @@ use crate::core::{Action, Core, ExchangeOutcome, MAX_PACKET_BYTES, Now};
 use crate::member::Status;
 use crate::seal::{DATAGRAM_AAD, open, seal};
 
-/// The maximum number of concurrent TCP exchanges with other members in the background.
+/// The maximum number of concurrent member list exchanges over TCP in the background.
 const MAX_EXCHANGES: usize = 16;
 /// How many datagrams are read before the loop yields to other work.
 const MAX_DATAGRAM_BATCH: usize = 64;

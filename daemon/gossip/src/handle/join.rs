@@ -20,7 +20,7 @@ const MAX_ADDRESSES: usize = 16;
 /// The maximum backoff between attempts to rejoin.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Resolves and joins each target.
+/// Resolves and joins each target, a host name or an IP address with an optional port.
 pub async fn join(shared: &Arc<PoolState>, targets: &[String]) -> JoinReport {
     let mut report = JoinReport::default();
     for target in targets {

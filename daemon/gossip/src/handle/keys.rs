@@ -1,7 +1,8 @@
 //! Keyring commands for a whole gossip pool, sent to each member over TCP.
 //!
 //! The operator rotates a key in three steps: install, use, and remove the old key. Each step reports the members that
-//! did not respond. No member starts using a key until all present (alive or leaving) members have it.
+//! did not respond. No member starts using a key until all present (alive or leaving) members have it. The member list
+//! comes from the core, the pool's protocol state machine.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
 //! The server side of TCP exchanges between gossip members, with limits on connections, time, requests and bytes. It
-//! also responds to locate requests, in which an agent asks for the servers' addresses.
+//! passes requests to the core, the member's state machine. It also responds to locate requests, in which an agent asks
+//! for the servers' addresses.
 
 use std::sync::Arc;
 

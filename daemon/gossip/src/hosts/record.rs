@@ -8,7 +8,7 @@ use nomadd_model::Bytes;
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
-/// A server, signed with a key that derives from its cluster's root key. Nodes have only the public half.
+/// A server's addresses, signed with a key that derives from its cluster's root key. Nodes have only the public key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServerRecord {
     /// Its region.

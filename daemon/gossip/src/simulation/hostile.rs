@@ -183,7 +183,8 @@ fn flood_of_forged_members_stops_at_the_limit() {
     assert_eq!(sim.status(0, &name(1)), Some(Status::Alive));
 }
 
-/// The state that a member retains after thousands of forged packets. `payload` generates each packet's payload.
+/// The sizes of the state that a member retains after thousands of forged packets: foca's members, down members, and
+/// pending broadcasts. `payload` generates each packet's payload.
 fn state_sizes_after_packets(payload: impl Fn(u32) -> Vec<u8>) -> [usize; 3] {
     let mut sim = Simulation::new(25);
     sim.timing.max_members = 100;

@@ -103,7 +103,7 @@ fn failed_member_can_be_forced_to_leave_and_rejoin() {
         sim.run_until(10 * SECOND, "all members apply the force-leave", |sim| {
             others.iter().all(|host| sim.status(*host, &failed_name) == expected)
         });
-        // List exchanges do not reintroduce it.
+        // Exchanges of the full member list do not reintroduce it.
         sim.run_for(120 * SECOND);
         assert!(others.iter().all(|host| sim.status(*host, &failed_name) == expected));
         sim.start(5, &failed_name);

@@ -1,5 +1,6 @@
 //! Resolves a token's secret to its grant, that is, its policies and identity. Servers read their state; other agents
-//! subscribe to the token at a server, so that revocations are pushed to them.
+//! subscribe to the token at a server, so that revocations are pushed to them. They use the client's `catalog`, its
+//! cache of subscribed server data.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Ends streams, exec sessions and blocking queries when their permission is revoked.
+//! Ends streamed responses, exec sessions and blocking queries when their permission is revoked. A caller's `grant` is
+//! the policies and identity that its token resolved to.
 
 use std::sync::Arc;
 use std::time::Duration;

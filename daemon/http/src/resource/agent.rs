@@ -1,4 +1,4 @@
-//! The routes below `/v1/agent`: configuration, health, membership, schedulers and the log.
+//! The routes below `/v1/agent`: configuration, health, membership, schedulers and the agent's log output.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -209,7 +209,7 @@ pub async fn pprof(app: &App, req: ApiRequest) -> ApiResult {
     Err(ApiError::not_implemented("Go runtime profiles are not available; see /v1/agent/tasks"))
 }
 
-/// `GET /v1/agent/monitor`: streams the log, as frames or plain text.
+/// `GET /v1/agent/monitor`: streams the agent's log output, as JSON frames or plain text.
 pub async fn monitor(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let level = match req.parameter_or_empty("log_level") {

@@ -24,7 +24,7 @@ impl From<FsError> for ApiError {
     }
 }
 
-/// The files of the allocation in the path. A malformed ID is a 404, like an unknown one.
+/// The files of the allocation in the URL path. A malformed ID is a 404, like an unknown one.
 pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<AllocationFiles, ApiError> {
     req.require_get()?;
     app.check_region(req.parameter_or_empty("region"))?;
@@ -35,7 +35,7 @@ pub fn for_allocation(app: &App, req: &ApiRequest, id: &str) -> Result<Allocatio
     })
 }
 
-/// The path parameter, which must not be empty.
+/// The `path` query parameter, which must not be empty.
 pub fn required_path(req: &ApiRequest) -> Result<&str, ApiError> {
     match req.parameter_or_empty("path") {
         "" => Err(ApiError::bad_request("must provide a file path")),

@@ -1,4 +1,5 @@
-//! Matches the segments of a path against a route's pattern.
+//! Matches the segments of a path against a route's pattern, in which `{}` stands for one segment and `*` for one or
+//! more.
 
 use std::ops::Range;
 

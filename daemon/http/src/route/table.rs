@@ -4,9 +4,13 @@
 //!
 //! - `State`: reads go to any server that has caught up with the leader, writes to the leader.
 //! - `ReadOnlyQuery`: like a read of `State`, for every method.
+//! - `Local`: the agent that received the request.
+//! - `Agent`: like `Local`, unless the query's `node_id` or `server_id` names another agent.
 //! - `ServerAgent`: like `Agent`, but a client-only agent forwards to a server.
 //! - `PerItem`: the handler omits each item that the caller may not see.
 //! - `InBody`: the handler checks the capability in the namespace that the body or the object names.
+//! - `OnObject`: the capability in the namespace of the object that the path names.
+//! - `NamedNamespace`: any capability in the namespace that the path names.
 //! - `AllocationData`: `read-fs`, or the identity of an allocation of the same job.
 
 use nomadd_acl::Capability::*;

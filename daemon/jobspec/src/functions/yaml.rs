@@ -10,7 +10,8 @@ use super::{Arguments, FunctionError, FunctionResult, encoding};
 use crate::number::Number;
 use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
 
-/// A collection that is being read.
+/// A collection that is being read: its items so far, for a map the key whose value comes next, and its anchor ID (0
+/// for none).
 enum OpenCollection {
     List(Vec<Value>, usize),
     Map(BTreeMap<Arc<str>, Value>, Option<Arc<str>>, usize),

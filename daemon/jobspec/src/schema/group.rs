@@ -1,4 +1,5 @@
-//! The schema of the `group` block and its nested blocks.
+//! The schema of the `group` block and its nested blocks. Each entry pairs an HCL name with its API name. Repeated
+//! blocks become a list, keyed blocks a map by label, and a map block is a block of free-form string attributes.
 
 use super::job::{AFFINITY, CONSTRAINT, DEPENDS_ON, MIGRATE, RESCHEDULE, SPREAD, UPDATE};
 use super::service::SERVICE;

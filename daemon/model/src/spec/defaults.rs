@@ -48,8 +48,9 @@ fn override_with<T: Clone>(slot: &mut Option<T>, overrides: &Option<T>) {
 }
 
 impl Job {
-    /// Rejects overlong names and other strings that `canonicalize` copies into every nested block, because the copies
-    /// could exhaust memory. Call this on untrusted jobs before filling in defaults.
+    /// Rejects overlong names and other strings that `canonicalize` (the server's conversion of a submitted job into a
+    /// stored one) copies into every nested block, because the copies could exhaust memory. Call this on untrusted jobs
+    /// before filling in defaults.
     pub fn check_names(&self) -> Result<(), NameTooLong> {
         let groups = || self.task_groups.iter().flatten();
         let tasks = || groups().flat_map(|group| group.tasks.iter().flatten());

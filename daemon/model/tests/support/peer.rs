@@ -1,4 +1,5 @@
-//! Reads the HTTP exchanges that were recorded from real Nomad (the "peer"). They are stored next to the repository.
+//! Reads the HTTP exchanges that were recorded from real Nomad, which the file name calls the peer. They are stored
+//! next to the repository, in `shared/peer/http`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The nftables rules that redirect DNS queries, as text.
+//! The nftables rules that redirect the DNS queries of tasks to the agent, as text.
 //!
 //! Only queries to a task's first name server are redirected, so a job that configures other servers is unaffected.
 //! musl queries all servers in order from one socket without waiting, and accepts the first NXDOMAIN. The rules

@@ -1,5 +1,5 @@
 //! Plugins that fail, hang, print garbage or are missing, and an agent that dies during setup. Each must leave the host
-//! clean.
+//! clean. A `TestHost` is one test's network namespace and directories.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;

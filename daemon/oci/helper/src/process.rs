@@ -1,4 +1,5 @@
-//! Code shared by all subcommands: resource limits, output to the agent, and the error type.
+//! Code shared by all subcommands of the image helper, a child process of the agent: resource limits, output to the
+//! agent, and the error type.
 
 use std::error::Error;
 use std::io::{self, Write as _};
@@ -44,7 +45,7 @@ pub fn set_resource_limits() -> io::Result<()> {
     // Make the OOM killer pick this process before any task: it handles untrusted input, and the score inherited from
     // the agent is low.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
-    // Copying keeps a descriptor open for each directory level.
+    // The `copy` subcommand keeps a descriptor open for each directory level.
     let hard_limit = rustix::process::getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,

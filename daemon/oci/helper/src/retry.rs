@@ -20,7 +20,7 @@ const MAX_THROTTLED_ATTEMPTS: u32 = 7;
 pub struct RegistryFailure {
     /// The error to report if the request is not retried.
     pub failure: Failure,
-    /// Whether the registry reported that the object does not exist or that access is denied.
+    /// Whether the registry reported that the manifest or blob does not exist, or that access is denied.
     pub is_rejection: bool,
     /// The delay that a rate-limiting registry requests; zero if it gives none.
     pub retry_after: Option<Duration>,
@@ -35,8 +35,9 @@ impl From<Failure> for RegistryFailure {
 impl RegistryFailure {
     /// Returns the delay before the next attempt, or the pull's error if the request is not retried.
     ///
-    /// `has_manifest` is whether the manifest has arrived, `attempts` counts the failures since this object last made
-    /// progress, and `idle` is the time since any data arrived, which `idle_timeout` bounds.
+    /// `has_manifest` is whether the manifest has arrived, `attempts` counts the failures since the download of the
+    /// requested manifest or blob last made progress, and `idle` is the time since any data arrived, which
+    /// `idle_timeout` bounds.
     pub fn backoff(
         self,
         has_manifest: bool,

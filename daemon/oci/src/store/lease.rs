@@ -1,6 +1,8 @@
 //! A lease on an image that is being pulled. It protects the image's layers without locking the store, so garbage
 //! collection does not wait for a slow registry. After an interrupted pull, finished layers are kept as long as an
-//! unused image, and the next pull reuses them.
+//! unused image would be, and the next pull reuses them.
+//!
+//! A *name* is the store's record that points a reference (a tag or a digest) at an image.
 
 use std::fs;
 

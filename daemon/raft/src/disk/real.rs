@@ -67,7 +67,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// How many blocks this process can write, given those `available` to all users and all `unused` ones.
+/// How many blocks this process can write, given those `available` to all users and all `unused` ones, which include
+/// the blocks reserved for root.
 fn usable_blocks(available: u64, unused: u64, can_use_reserve: bool) -> u64 {
     if can_use_reserve { available.max(unused.saturating_sub(EXT4_RESERVED_BLOCKS)) } else { available }
 }

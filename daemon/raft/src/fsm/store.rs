@@ -1,8 +1,8 @@
 //! Implements openraft's state machine and snapshot traits.
 //!
-//! The node writes a snapshot before it notifies openraft (`node/compact.rs`), so that a full disk fails the snapshot
-//! and not the server. The builder then returns the existing file, and writes one itself only when openraft requires
-//! it.
+//! The server's Raft node writes a snapshot before it notifies openraft (`node/compact.rs`), so that a full disk fails
+//! the snapshot and not the server. The builder then returns the existing file, and writes one itself only when
+//! openraft requires it.
 
 use std::io;
 use std::sync::Arc;

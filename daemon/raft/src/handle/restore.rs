@@ -95,7 +95,8 @@ impl Raft {
         Err(ProposeError::NoQuorum.into())
     }
 
-    /// Proposes the chunks of a restore.
+    /// Proposes the chunks of a restore. `state` is their decoded content, which is kept so that this server need not
+    /// decode them again.
     async fn propose_chunks(&self, snapshot_bytes: &[u8], state: State) -> Result<u64, SnapshotError> {
         let restore_id = self.0.runtime.random.next_u64();
         self.0.shared.published_state.set_prepared_restore(Some((restore_id, state)));

@@ -1,4 +1,5 @@
-//! Validates the bytes of one segment and all its entries as `Segments::open` would, for fuzz targets and tools.
+//! Validates the bytes of one segment (a file of the Raft log) and all its entries as `Segments::open` would, for fuzz
+//! targets and tools.
 
 use nomadd_state::CommandSet;
 use openraft::EntryPayload;

@@ -1,4 +1,4 @@
-//! The record kinds of the log and their encodings. New kinds may be added, but existing numbers never change.
+//! The record kinds of the Raft log and their encodings. New kinds may be added, but existing numbers never change.
 
 use nomadd_model::NodeId;
 use openraft::EntryPayload;

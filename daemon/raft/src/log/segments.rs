@@ -92,7 +92,7 @@ pub(crate) struct SegmentFile {
 pub(crate) struct LogContents {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
-    /// The entry before the first.
+    /// The id of the entry before the first one of the log.
     pub(crate) previous: Option<LogId>,
     pub(crate) positions: VecDeque<EntryPosition>,
     /// The last two memberships of the log.
@@ -531,7 +531,7 @@ fn replay_record(
         }
         record::VOTE_RECORD => contents.vote = Some(record::decode_vote(body).ok_or("a vote is too short")?),
         record::COMMITTED_RECORD => {
-            contents.committed = Some(record::decode_log_id(body).ok_or("a commit mark is too short")?)
+            contents.committed = Some(record::decode_log_id(body).ok_or("a committed log id is too short")?)
         }
         record::TRUNCATE_RECORD => {
             let (retained_count, last) = record::decode_truncate(body).ok_or("a truncation is too short")?;

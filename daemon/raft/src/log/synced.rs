@@ -1,6 +1,6 @@
-//! Tracks the last synced entry, which is the most that this server can have acknowledged.
+//! Tracks the last synced entry of the Raft log, which is the most that this server can have acknowledged.
 //!
-//! It outlives a reopening of the log after a disk failure, so that the node can verify that nothing acknowledged was
+//! It outlives a reopening of the log after a disk failure, so that the server can verify that nothing acknowledged was
 //! lost.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

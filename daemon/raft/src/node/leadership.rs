@@ -31,8 +31,8 @@ const LOW_SPACE_TRANSFER_INTERVAL: Duration = Duration::from_secs(600);
 const LOW_SPACE_RESET_AFTER: Duration = Duration::from_secs(60);
 
 impl RaftNode {
-    /// Publishes the leadership and membership. Returns whether to call again when more is applied, and whether to call
-    /// periodically.
+    /// Publishes the leadership and membership. Returns whether to call again when more Raft log entries are applied,
+    /// and whether to call periodically.
     pub(super) fn publish_leadership(&mut self, core: &Core) -> (bool, bool) {
         let metrics = core.raft.metrics().borrow_watched().clone();
         let is_leader = metrics.state == ServerState::Leader;

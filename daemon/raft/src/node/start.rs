@@ -1,4 +1,5 @@
-//! Starts and stops openraft: at server startup, and within the running process after a disk failure.
+//! Starts and stops openraft: at server startup, and within the running process after a disk failure. `Core` is the
+//! running openraft instance with its log.
 //!
 //! openraft applies entries once a quorum has them, possibly before this server's own disk does. If that disk then
 //! fails, the reopened log ends before the applied index. Those entries are not lost: other servers made them durable
@@ -246,7 +247,8 @@ impl RaftNode {
             return Err(self.lost_entries_error(log_summary.last_log_id, applied.last_log_id));
         }
         if applied.restoring {
-            // The missing restore chunks cannot be requested again without rolling back to the state before them.
+            // A snapshot restore arrives as chunks in log entries. The missing ones cannot be requested again without
+            // rolling back to the state before them.
             let reason = "the disk failed while a snapshot was restored: restart this agent, and it fetches the state from \
                  the leader";
             return Err(OpenError::Start(reason.to_owned()));

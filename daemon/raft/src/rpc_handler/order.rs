@@ -17,7 +17,7 @@ const REORDER_TIMEOUT: Duration = Duration::from_millis(300);
 
 type NextSequence = Arc<watch::Sender<u64>>;
 
-/// The next expected sequence number of the most recent streams, by sender and stream.
+/// The next expected sequence number of the most recent streams, by sending process and stream.
 #[derive(Debug, Default)]
 pub(crate) struct AppendOrder(Mutex<VecDeque<((u64, u64), NextSequence)>>);
 

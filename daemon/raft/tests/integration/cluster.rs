@@ -219,7 +219,7 @@ impl Cluster {
         raft.shutdown().await;
         self.links.close(&self.nodes[index].server.address);
     }
-    /// Partitions the two sides from each other.
+    /// Partitions the servers with the indexes in `side` from all others.
     pub fn partition(&self, side: &[usize]) {
         for (index, node) in self.nodes.iter().enumerate() {
             for (other_index, other) in self.nodes.iter().enumerate() {

@@ -76,7 +76,8 @@ async fn abandoned_joint_configuration_is_completed() {
         raft.peer_health().iter().all(|peer| peer.last_contact.is_some())
     })
     .await;
-    // Without the other voter the first of the two entries cannot be committed, and its caller gives up.
+    // A membership change takes two log entries. Without the other voter the first cannot be committed, and the caller
+    // gives up.
     let (from, to) = (&cluster.nodes[leader].server.address, &cluster.nodes[1 - leader].server.address);
     cluster.links.cut_one_way(from, to);
     let result = tokio::time::timeout(std::time::Duration::from_millis(300), raft.promote(&[id])).await;

@@ -1,7 +1,7 @@
 //! Deterministic Raft tests on one thread in virtual time: the same seed gives the same history, including elections.
 //!
 //! Each test write creates a namespace. `exclusion_reason` says why a server is barred from Raft, such as lost or
-//! copied data.
+//! copied data. `stats().restarts` counts how often a running server reopened its Raft log after a disk failure.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -305,7 +305,8 @@ fn idle_server_snapshots_large_entries_even_from_a_previous_run() {
         cluster.wait_for_stable_leader().await;
         let large: String = (0..3000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         cluster.nodes[0].raft().propose(upsert_with_description("first", &large)).await.unwrap();
-        // By size alone, the next snapshot comes after eight times as many bytes.
+        // On a server that is not idle, the next snapshot would come only after entries of eight times this snapshot's
+        // size.
         cluster.nodes[0].raft().snapshot_now().await.unwrap();
         for name in ["second", "third"] {
             let written = cluster.nodes[0].raft().propose(upsert_with_description(name, &large)).await.unwrap().index;

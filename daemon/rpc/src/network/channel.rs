@@ -183,7 +183,8 @@ impl PooledConnection {
         current
     }
 
-    /// Opens a multiplexed stream and dispatches its responses until it ends.
+    /// Opens a multiplexed stream and dispatches its responses until it ends. Each message is a batch of parts; a
+    /// `Part` is one request or response.
     async fn run_multiplexer(&self) -> Result<(), RpcError> {
         let (requests, messages) = multiplex::outgoing();
         let request = self.request("calls", messages)?;

@@ -131,7 +131,7 @@ pub(crate) struct PoolSlot {
     pub(crate) address: String,
     pub(crate) region: SharedStr,
     pub(crate) call_permits: Arc<Semaphore>,
-    /// Keeps subscriptions to services and variables from taking the streams that heartbeats need.
+    /// Keeps watches (subscriptions to services and variables) from taking the HTTP/2 streams that heartbeats need.
     pub(crate) watch_permits: Arc<Semaphore>,
     connection: ArcSwapOption<OpenConnection>,
     /// Held while dialling. Stores the time and failure of the last attempt.

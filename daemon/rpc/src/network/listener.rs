@@ -1,5 +1,5 @@
 //! The RPC listener: accepts connections, detects TLS, authenticates peers, and explains rejections to them. `Tunnel`
-//! is any boxed duplex byte stream.
+//! is any boxed duplex byte stream, and a `Link` is a handle to observe a connection closing.
 
 use std::collections::BTreeMap;
 use std::io;

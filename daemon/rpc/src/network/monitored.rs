@@ -63,7 +63,7 @@ impl ConnectionStats {
     pub(crate) fn close_reason(&self) -> Option<CloseReason> {
         self.close_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
-    /// The first bytes received.
+    /// The first bytes received, which hold the reason if the peer rejected the connection (see `rejection`).
     pub(crate) fn first_bytes(&self) -> Vec<u8> {
         self.first_bytes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

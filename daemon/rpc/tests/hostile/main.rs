@@ -1,5 +1,5 @@
 //! A hostile peer sends garbage, partial messages, false sizes and many connections. The listener must keep serving
-//! without growing. This is a separate binary because it measures memory.
+//! without using more memory. This is a separate binary because it measures memory.
 
 #![expect(clippy::unwrap_used, reason = "tests panic on setup failure")]
 

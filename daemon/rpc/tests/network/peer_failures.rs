@@ -17,7 +17,7 @@ use crate::harness::{EchoServer, dial, dialer, echo_call, unique_address, with_s
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A proxy to a listener that can silently drop all traffic.
+/// A proxy to a listener. Returns its address and a switch that makes it silently drop all traffic.
 async fn start_proxy(to: SocketAddr) -> (SocketAddr, Arc<watch::Sender<bool>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

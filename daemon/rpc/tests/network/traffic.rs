@@ -1,4 +1,7 @@
 //! Calls, subscriptions and tunnels (duplex byte streams), with and without TLS; error propagation; limits.
+//!
+//! `NodeEvents` serves as the slow call: the echo server answers it only when the test adds a permit to
+//! `node_events_permits`.
 
 use nomadd_rpc::{Connection, Limits, Method, NetworkConfig, Role, RpcError, TrafficClass, TunnelHello};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -99,7 +102,7 @@ async fn calls_beyond_the_limit_fail_as_busy() {
         |max_calls_per_connection, max_calls| Limits { max_calls_per_connection, max_calls, ..Limits::default() };
     let config = |limits| NetworkConfig { limits, ..NetworkConfig::plaintext("global") };
     let listener = EchoServer::start(config(limits(1024, 3))).await;
-    // The listener's bound, then the dialer's.
+    // The listener's limit, then the dialer's.
     for dialer_limits in [limits(1024, 0), limits(3, 0)] {
         let connection = dial(config(dialer_limits), listener.address);
         let slow = || connection.call(Method::NodeEvents, Vec::new());

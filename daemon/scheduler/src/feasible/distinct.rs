@@ -1,7 +1,8 @@
 //! `distinct_hosts` and `distinct_property`: counts of the allocations that share a node or a property value.
 //!
 //! The counts cover existing non-terminal allocations that the plan does not stop, plus the plan's placements. They are
-//! updated as allocations are placed. `Ask` is a task group's parsed requirements.
+//! updated as allocations are placed. `Ask` is a task group's parsed requirements, and a `Target` is one side of a
+//! constraint: a node property or a literal.
 
 use std::collections::HashMap;
 

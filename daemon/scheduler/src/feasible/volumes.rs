@@ -68,7 +68,8 @@ pub enum VolumeObstacle {
     HostInUse { name: String },
     /// The host volume is static, so it cannot be sticky.
     HostStatic { name: String },
-    /// The group's data is in a volume on another node. `claim` is the ID of the sticky claim, if there is one.
+    /// The group's data is in a volume on another node. `claim` is the ID of the sticky claim, which binds the group to
+    /// the host volume that it used before, if there is one.
     HostOnOtherNode { name: String, node: NodeId, claim: Option<String> },
 }
 

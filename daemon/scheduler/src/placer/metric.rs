@@ -1,6 +1,7 @@
 //! Placement metrics: node scores, the reasons that nodes were excluded, and class eligibility for blocked evaluations.
 //!
-//! A row is a node's index in the fleet, the scheduler's cached table of nodes.
+//! A row is a node's index in the fleet, the scheduler's cached table of nodes. The ask is what the task group needs
+//! from a node. A spread tuple is a node's combination of values for all spread attributes.
 
 use std::collections::BTreeMap;
 

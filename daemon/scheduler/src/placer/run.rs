@@ -78,7 +78,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         run
     }
 
-    /// Returns the borrowed buffers to the fleet.
+    /// Returns the borrowed buffers to the fleet. `generations` holds the per-row counters that mark index entries as
+    /// stale.
     pub fn finish(self, placer: &mut Placer<'_>) {
         let Self { statuses, spread_tuples, group_counts_by_row, job_counts_by_row, candidate_index, .. } = self;
         let (generations, entries) = candidate_index.into_buffers();
@@ -119,7 +120,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         let per_node_check = feasible::needs_node_check(ask);
         let per_node_affinity = ask.affinities.iter().any(|(rule, _)| rule.varies_within_class);
         let per_node_spread = self.candidate_index.spreads.varies_within_class();
-        // Cached per class: the exclusion reason, or the affinity score and spread tuple.
+        // Cached per computed node class: the exclusion reason, or the affinity score and spread tuple.
         let mut classes: Vec<Option<(u32, f64, u32)>> = vec![None; placer.fleet.classes().len()];
         for (position, row_flags) in placer.fleet.flags().iter().enumerate() {
             let class = row_flags.class();
@@ -230,8 +231,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         self.statuses.status_for_reason(text, kind)
     }
 
-    /// The count and sum of a row's scores, without spread and penalty. For an excluded row, records the reason and
-    /// returns `None`.
+    /// The count and sum of a row's scores, without the spread score and the reschedule penalty. For an excluded row,
+    /// records the reason and returns `None`.
     fn score(&mut self, placer: &Placer<'_>, row: u32) -> Option<(u32, f64)> {
         let node_row = placer.fleet.row(row)?;
         let amount = self.amount_if_fits(placer, row, node_row)?;
@@ -424,7 +425,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         Some(NodeChoice { row, name_index: request.name_index, resources, score, metrics, preempted: Vec::new() })
     }
 
-    /// Runs the final checks on the selected node, and excludes the node if they fail.
+    /// Runs the final checks on the selected node, and excludes the node if they fail. On success, `Placer::offer` has
+    /// reserved its ports, cores and devices for this plan.
     fn verify(
         &mut self,
         placer: &mut Placer<'_>,

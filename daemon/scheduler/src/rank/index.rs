@@ -20,7 +20,7 @@ const SPREAD_BUDGET: f64 = 0.015;
 /// The fraction of the best score that one placement may trade for a better spread.
 const MAX_TRADE_PER_PLACEMENT: f64 = 0.5;
 
-/// A node that fits, with the sum of its scores without spread and penalty.
+/// A node that fits, with the sum of its scores without the spread score and the reschedule penalty.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry {
     sort_key: u64,
@@ -71,7 +71,8 @@ pub struct CandidateIndex {
     by_tuple: Vec<Vec<u32>>,
     /// The final score of each bucket's top entry, or -inf for an empty bucket.
     final_scores: Vec<f64>,
-    /// The current generation of each row. Entries of another generation are stale.
+    /// The current generation of each row, a counter that increases when the row is removed or rescored. Entries of
+    /// another generation are stale.
     generations: Vec<u32>,
     seed: u64,
     is_coarse: bool,

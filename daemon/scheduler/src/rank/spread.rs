@@ -1,5 +1,6 @@
-//! The `allocation-spread` score (the boost), which measures how far an attribute value is below its target. The
-//! formulas are Nomad's.
+//! The `allocation-spread` score (the boost), which measures how far an attribute value is below its target count. The
+//! formulas are Nomad's. The implicit target (`*`) covers all values without a target of their own, and an even spread
+//! is one without any targets.
 //!
 //! Nodes with the same values for all spread attributes form a tuple. A tuple's score changes only when a count does.
 

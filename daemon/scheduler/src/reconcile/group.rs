@@ -1,7 +1,9 @@
 //! Reconciles one group.
 //!
 //! The steps run in Nomad's order, because the counts that `job plan` prints depend on it. The update budget is the
-//! number of allocations that `max_parallel` still allows to be replaced now.
+//! number of allocations that `max_parallel` still allows to be replaced now. The baseline is the earlier job version
+//! that keeps the group at its count while canaries await promotion. `is_replaced` holds only for a disconnected
+//! (`unknown`) allocation that has a replacement; the two count as one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -674,7 +676,7 @@ impl Reconciler<'_, '_> {
         placements
     }
 
-    /// Accepts the placements that the deployment allows, and returns the remaining limit for updates.
+    /// Accepts the placements that the deployment allows, and returns the remaining update budget.
     fn accept_placements(
         &mut self,
         placements: Vec<PendingPlacement>,

@@ -28,7 +28,8 @@ fn is_still_disconnected(cx: &ReconcileContext<'_>, allocation: &Allocation) -> 
     if rules.replace {
         return node.status == NodeStatus::Disconnected && rules.lost_after.is_some();
     }
-    // The `unknown` record may be from an earlier disconnect, because not every reconnect is recorded.
+    // The `unknown` entry in the allocation's state history may be from an earlier disconnect, because not every
+    // reconnect is recorded.
     let is_unreachable = matches!(node.status, NodeStatus::Disconnected | NodeStatus::Down);
     is_unreachable && allocation.alloc_modify_index > node.last_missed_heartbeat_index
 }

@@ -1,6 +1,7 @@
 //! Explains a lack of CPU, memory, disk or cores, and whether stopping other work could help.
 //!
-//! `Fleet` is the scheduler's table of nodes; a row holds one node's capacity and usage.
+//! `Fleet` is the scheduler's table of nodes; a row holds one node's capacity and usage. An `Ask` holds the
+//! requirements of one task group.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
 //! Explains the nodes that `distinct_hosts` and `distinct_property` exclude because of the job's existing allocations.
+//! An `Ask` holds the placement requirements of one group.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,7 @@
 //! Explains what excludes a node for a group, regardless of capacity, with remedies. The scheduler stops at the first
 //! obstacle, but this reports all of them so that they can be fixed together.
+//!
+//! An `Ask` holds the requirements of a group, and its rules are its parsed constraints.
 
 use nomadd_model::{Feature, Job, Node, NodeStatus};
 

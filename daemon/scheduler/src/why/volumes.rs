@@ -1,4 +1,5 @@
-//! Explains why volumes keep an allocation from being placed, or from starting.
+//! Explains why volumes keep an allocation from being placed, or from starting. An `Ask` holds the requirements of one
+//! group.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +59,7 @@ impl<'a> UnplacedVolumes<'a> {
             }
             all_obstacles.extend(obstacles);
         }
-        // Nodes that lack an ordinary host volume are reported with the other obstacles of their class.
+        // `obstacles::collect` already reports a node that lacks an ordinary host volume.
         let is_reported = crate::feasible::missing_volumes(ask, node).next().is_some();
         all_obstacles.retain(|obstacle| !(is_reported && matches!(obstacle, VolumeObstacle::HostMissing { .. })));
         all_obstacles.into_iter().map(|obstacle| describe_obstacle(state, &ask.job.namespace, node, obstacle)).collect()

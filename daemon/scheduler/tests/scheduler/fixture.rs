@@ -338,7 +338,7 @@ pub fn update_strategy(max_parallel: i64) -> Option<UpdateStrategy> {
     Some(UpdateStrategy { max_parallel, progress_deadline: Duration::from_secs(600), ..UpdateStrategy::default() })
 }
 
-/// A distinct version of a job, updated one allocation at a time.
+/// A version of a job that differs by the environment variable `V=value`, and is updated one allocation at a time.
 pub fn with_version_marker(job: Job, value: &str) -> Job {
     modified(job, |job| {
         job.task_groups[0].update = update_strategy(1);

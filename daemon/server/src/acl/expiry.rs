@@ -3,7 +3,7 @@
 use nomadd_model::Time;
 use nomadd_state::{AclDelete, Command, State};
 
-/// The maximum number of objects deleted in one log entry.
+/// The maximum number of objects deleted in one Raft log entry.
 const MAX_DELETES_PER_ENTRY: usize = 2048;
 
 /// The deletions of tokens that expired before `cutoff`, and of one-time tokens that expired before `now`. Global tokens are left

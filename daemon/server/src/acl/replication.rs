@@ -24,7 +24,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a pushing server checks that it is still in contact with its leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The maximum number of objects in one log entry. Policies can be large, so each is written alone.
+/// The maximum number of objects in one Raft log entry. Policies can be large, so each is written alone.
 const MAX_OBJECTS_PER_ENTRY: usize = 256;
 
 /// Serves [`Method::AclReplicate`].

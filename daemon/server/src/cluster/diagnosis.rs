@@ -7,7 +7,8 @@ use super::GossipServer;
 /// How many servers a message lists by name.
 const MAX_SERVERS_NAMED: usize = 5;
 
-/// Why fewer than `expect` servers of `region` are ready to bootstrap. `join_failure` is the last error of a gossip join.
+/// Why fewer than `bootstrap_expect` servers of `region` are ready to bootstrap. `join_failure` is the last error of a
+/// gossip join.
 pub(super) fn explain_missing_servers(
     servers: &[GossipServer],
     region: &str,

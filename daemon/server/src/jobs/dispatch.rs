@@ -96,7 +96,7 @@ fn build_command(
     })
 }
 
-/// Writes the dispatches that arrive during one write as one log entry.
+/// Writes the dispatches that arrive during one write as one Raft log entry.
 pub(crate) struct DispatchWriter;
 
 impl BatchWriter for DispatchWriter {

@@ -9,8 +9,8 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
-/// Launches a periodic job now, ignoring `prohibit_overlap`. Two launches in one second create the same child, and both
-/// return its evaluation.
+/// Launches a periodic job now, ignoring `prohibit_overlap`. Two launches in one second create the same child job, and
+/// both return its evaluation.
 pub async fn force_periodic(
     server: &Server,
     _caller: &Caller,

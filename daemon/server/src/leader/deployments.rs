@@ -122,7 +122,7 @@ fn decide(
         let done = group.healthy_allocs >= desired && !unfinished.contains(name);
         all_done &= done && !canarying;
         needs_placements |= live_counts.get(name).is_none_or(|count| *count < desired);
-        // `apply` restarts the deadline of a group when its dependencies are satisfied again.
+        // The state machine restarts the deadline of a group when its dependencies are satisfied again.
         if done
             || group.require_progress_by.0 == 0
             || (dependency_blocked.contains(name) && !pending_groups.contains(name))

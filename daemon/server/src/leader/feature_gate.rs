@@ -27,7 +27,7 @@ pub(super) async fn upgrade_command_set(server: Server) {
         let local_set = server.raft().command_set();
         if server.state().command_set() >= local_set {
             server.set_outdated_servers(Vec::new());
-            // Only a restore can lower the set, because the snapshot may come from an older release.
+            // Only a snapshot restore can lower the set, because the snapshot may come from an older release.
             if state_replaced.changed().await.is_err() {
                 return;
             }

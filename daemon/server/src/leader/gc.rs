@@ -15,7 +15,7 @@ use crate::config::GcConfig;
 use crate::error::EndpointResult;
 use crate::server::Server;
 
-/// The maximum number of objects deleted in one log entry.
+/// The maximum number of objects deleted in one Raft log entry.
 const MAX_DELETES_PER_ENTRY: usize = 2048;
 
 /// For each kind of object, the time before which it must have last changed to be collected.

@@ -1,7 +1,8 @@
 //! Marks unresponsive nodes `down`, or `disconnected` if their allocations have a `lost_after`.
 //!
 //! This is the leader's loop around `liveness`. It probes suspect nodes (those that a server reported as unresponsive),
-//! expires heartbeats, and commits status changes within the rate limit.
+//! expires heartbeats, and commits status changes within the rate limit. A dead node is one that has been judged
+//! unresponsive, but whose new status is not committed yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

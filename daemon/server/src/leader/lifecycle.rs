@@ -1,7 +1,7 @@
 //! Leadership changes: starts the leader's loops when this server is elected, and stops them when it steps down.
 //!
 //! A command set is a numbered version of the Raft commands. The leader enables a newer one once all servers support it
-//! (`feature_gate`).
+//! (`feature_gate`). The `outbox` loop commits the status of evaluations that ended without a worker.
 
 use std::time::Duration;
 

@@ -27,7 +27,7 @@ pub(super) async fn run(server: Server) {
 }
 
 async fn write_once(server: &Server, entries: &[OutboxEntry]) -> EndpointResult<()> {
-    // Commit in chunks, because an oversized entry would be rejected on every retry.
+    // Commit in chunks, because an oversized Raft log entry would be rejected on every retry.
     for chunk in status_updates(server, entries).chunks(1024) {
         server.evaluations().write(chunk.to_vec()).await?;
     }

@@ -17,7 +17,7 @@ use crate::evaluation;
 use crate::server::Server;
 use timers::Timers;
 
-/// The maximum number of launches in one log entry.
+/// The maximum number of launches in one Raft log entry.
 const MAX_BATCH_SIZE: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The wall clock may be set while this loop sleeps, so it wakes at least this often while a launch is planned.

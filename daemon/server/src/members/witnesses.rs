@@ -1,8 +1,9 @@
 //! Indirect probes of a node whose HTTP port the servers cannot reach. A witness is a node that probes it for a server.
 //!
 //! Without witnesses, such a node's missed keepalives could mean a slow agent, so it would get the heartbeat grace.
-//! While the node is healthy, the server that has its stream finds observers that can reach its gossip port: itself, or
-//! else witnesses. When the node misses keepalives, the same observers probe again.
+//! While the node is healthy, the server that has its control stream (the node's long-lived RPC stream) finds observers
+//! that can reach its gossip port: itself, or else witnesses. When the node misses keepalives, the same observers probe
+//! again.
 //!
 //! Their reports only shorten the wait for a node that no server has contact with. They arrive over RPC with the
 //! witness's node secret, so the key of the hosts' gossip pool is not enough to forge one.
@@ -33,7 +34,7 @@ const MAX_SERVERS: usize = 8;
 /// The time allowed for each hop of a probe request and its report.
 const HOP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The nodes that this server can use as witnesses, and the observers of the nodes whose streams it holds.
+/// The nodes that this server can use as witnesses, and the observers of the nodes whose control streams it holds.
 #[derive(Debug, Default)]
 pub(crate) struct Witnesses {
     /// `None` until the agent has computed them.
@@ -89,7 +90,8 @@ impl Witnesses {
         self.lock().observers.retain(|node, _| state.node(*node).is_some());
     }
 
-    /// Sends a probe request to each chosen witness. If the request names none, `start` selects them.
+    /// Sends a probe request to each chosen witness. If the request names none, they are taken from the subscribers,
+    /// beginning at `random_offset`.
     fn send_probes(
         &self,
         request: &WitnessRequest,

@@ -32,7 +32,8 @@ pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointRes
         tokio::time::sleep(LIVENESS_LAG).await;
         probe_result = probe::probe_node(server, new.id).await;
     }
-    // An agent that responds at the registered address may be reconnecting to another server.
+    // `ProbeResult::Accepted` means that the HTTP port at the registered address accepts connections. That agent may be
+    // reconnecting to another server.
     for _ in 0..MAX_RECONNECT_SECONDS {
         if probe_result != ProbeResult::Accepted
             || !address_differs(&registered, &new.http_addr)

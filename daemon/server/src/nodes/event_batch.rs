@@ -5,7 +5,7 @@ use nomadd_state::{Command, NodeEventEntry, NodeEvents, Response};
 
 use crate::batch::BatchWriter;
 
-/// Writes node events.
+/// Writes node events. The `Metadata` of a batch is its number of items.
 pub(crate) struct NodeEventBatch;
 
 impl BatchWriter for NodeEventBatch {
@@ -16,7 +16,7 @@ impl BatchWriter for NodeEventBatch {
     type Metadata = usize;
     const MAX_IN_FLIGHT: usize = 4;
     /// The size at which a batch is closed, in bytes. Even with one more request of the maximum size, a batch stays far
-    /// below the size limit of a log entry.
+    /// below the size limit of a Raft log entry.
     const MAX_WEIGHT: usize = 1 << 20;
 
     fn weight(item: &Self::Item) -> usize {
@@ -33,7 +33,7 @@ impl BatchWriter for NodeEventBatch {
     }
 }
 
-/// The approximate size of an event in the log, in bytes.
+/// The approximate size of an event in the Raft log, in bytes.
 fn approximate_size(event: &NodeEvent) -> usize {
     let details: usize = event.details.iter().map(|(key, value)| key.len() + value.len()).sum();
     64 + event.message.len() + event.subsystem.len() + details

@@ -22,7 +22,7 @@ use crate::nodes::probe;
 use crate::peers::{CONTACT_TIMEOUT, with_timeout};
 use crate::server::Server;
 
-/// How often the streams are checked.
+/// How often the control streams are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A sleep between two checks that takes longer than this means that this process was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(900);
@@ -68,9 +68,9 @@ pub(crate) async fn watch(server: Server) {
                 last_contact: server
                     .now()
                     .plus(SignedDuration(-i64::try_from(unresponsive.idle_time.as_nanos()).unwrap_or(0))),
-                // If the node's HTTP port is unreachable from here, a slow agent looks like a dead host. It then gets
-                // the grace period, unless the hosts that could reach its gossip port (its observers, see `witnesses`)
-                // cannot reach it either.
+                // `closed` gives the node a grace period. If the node's HTTP port is unreachable from here, a slow
+                // agent looks like a dead host. It then gets the grace period, unless the hosts that could reach its
+                // gossip port (its observers, see `witnesses`) cannot reach it either.
                 closed: unresponsive.end == Some(LinkCloseReason::Closed)
                     || !server.streams().is_reachable(unresponsive.node),
             };

@@ -1,5 +1,5 @@
-//! Probes a suspect node: connects to its host, and queries whether other servers have a stream from it or can reach
-//! it.
+//! Probes a node that is suspected to be down: connects to its host, and queries whether other servers can reach it or
+//! have its control stream (the long-lived RPC stream from a node to its server).
 //!
 //! A probe is a TCP connection attempt. It is accepted, times out, or is refused, which shows that the host is up but
 //! not that the agent is.

@@ -11,7 +11,7 @@ use crate::liveness::flap_hold_down;
 use crate::nodes::{commit_node_change, duplicate_id, log, new_event};
 use crate::server::Server;
 
-/// The shortest heartbeat TTL for a node that is kept down although it sends heartbeats.
+/// The shortest heartbeat TTL during a hold-down, a period in which a node is kept down although it sends heartbeats.
 const MIN_HOLD_DOWN: Duration = Duration::from_millis(500);
 /// How long a reconnected node may take to report its allocations. This exceeds the clients' retry interval.
 const RECONNECT_REPORT_TIMEOUT: Duration = Duration::from_secs(10);

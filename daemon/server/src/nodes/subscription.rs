@@ -83,7 +83,8 @@ impl Subscriber<'_> {
         let mut message = self.initial_message(known).await?;
         loop {
             // Check this even without changes. The superseded agent resubscribes, is rejected, and closes its control
-            // stream, which would otherwise make it look connected when another agent registers.
+            // stream (the RPC stream over which servers send requests to a node), which would otherwise make it look
+            // connected when another agent registers.
             if self.is_superseded() {
                 return Ok(());
             }
@@ -120,9 +121,9 @@ impl Subscriber<'_> {
 
     /// Starts a message. Nodes keep allocations that are newer than a full message's index, because new servers may
     /// still restore a backup that has them. After a restore there is nothing to wait for, so the index is the maximum.
-    /// A restore can be detected only if the backup's index was not below the log's.
+    /// A restore can be detected only if the backup's index was not below the Raft log's.
     fn new_message(state: &State, full: bool) -> NodeAllocations {
-        // Only a restored backup has indexes beyond those of the log.
+        // Only a restored backup has indexes beyond those of the Raft log.
         let is_restored = state.to_state_index(0) > 0;
         let index = if full && is_restored { u64::MAX } else { state.index() };
         NodeAllocations { index, full, cluster_created_at: state.cluster_create_time(), ..NodeAllocations::default() }

@@ -260,7 +260,7 @@ mod tests {
             (one_minute, ClientStatus::Unknown, ClientStatus::Pending, Some(Trigger::Reconnect)),
             (one_minute, ClientStatus::Pending, ClientStatus::Pending, None),
             (one_minute, ClientStatus::Pending, ClientStatus::Running, Some(Trigger::Reconnect)),
-            // The record of the loss is permanent, so each restart would count as a reconnect.
+            // The disconnect stays recorded in `alloc_states`, so each restart would count as a reconnect.
             (None, ClientStatus::Pending, ClientStatus::Running, None),
         ] {
             let disconnect = Some(DisconnectStrategy { lost_after, ..DisconnectStrategy::default() });

@@ -17,7 +17,7 @@ const MAX_OPERATIONS: usize = 4096;
 /// The result that a node returned.
 pub(crate) type OperationResult = Result<VolumeOutcome, VolumeError>;
 
-/// Removes the entry of an operation when its caller stops waiting.
+/// Removes the entry of an operation from `pending_operations` when its caller stops waiting.
 struct PendingOperation<'a> {
     streams: &'a Streams,
     id: [u8; 16],

@@ -1,4 +1,5 @@
-//! The rules for a variable's path, size and lock times, with Nomad's messages. No message contains an item.
+//! The rules for a variable's path, size and lock times, with Nomad's messages. No message quotes a variable's items,
+//! which are secret.
 
 use nomadd_model::{Duration, MAX_VARIABLE_BYTES, SecretMap, Variable, VariableLock};
 use nomadd_state::State;

@@ -13,7 +13,7 @@ use crate::server::Server;
 /// The same bound as `server.num_schedulers` has.
 const MAX_WORKERS: usize = 1024;
 const JOB_SCHEDULERS: [&str; 4] = ["service", "batch", "system", "sysbatch"];
-/// Nomad's scheduler for garbage collection. Here that is a leader loop, which always runs.
+/// Nomad's scheduler for garbage collection. Here that is a background loop on the leader, which always runs.
 const CORE_SCHEDULER: &str = "_core";
 
 /// The scheduler workers of one server.

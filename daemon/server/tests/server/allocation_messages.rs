@@ -228,7 +228,7 @@ async fn an_allocation_without_deployment_health_is_resent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restore_a_full_message_overrides_all_allocations_of_the_node() {
     let (caller, old) = (Caller::anonymous(), TestHost::start(|_| ()).await);
-    // The old cluster's index must exceed the new one's.
+    // The old cluster's Raft index must exceed the new one's.
     for number in 0..30 {
         old.register_job(job(&format!("job-{number}"), |_| ())).await;
     }

@@ -1,5 +1,5 @@
-//! Periodic and dispatched jobs: scheduled launches, idempotency, and garbage collection. A `simulated` host runs in
-//! virtual time.
+//! Periodic and dispatched jobs: scheduled launches, idempotency, and garbage collection. A `simulated` test server
+//! runs in virtual time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

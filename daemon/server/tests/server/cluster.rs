@@ -1,4 +1,5 @@
-//! Three servers in one process: root keys reach all of them, and volume operations reach a node through any of them.
+//! Three servers in one process: root keys reach all of them, and volume operations reach a node through any of them. A
+//! `host` is one test server with its directory and its RPC connection.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! Node drains: with and without another node, cancelled, and with the node failing midway. A `simulated` host runs in
-//! virtual time.
+//! Node drains: with and without another node, cancelled, and with the node failing midway. A `simulated` server runs
+//! in virtual time.
 
 use nomadd_model::{
     AllocationId, ClientStatus, DesiredStatus, DrainSpec, Duration, Eligibility, EvaluationStatus, Node, NodeId,

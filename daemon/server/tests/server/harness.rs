@@ -45,7 +45,7 @@ impl TestHost {
         Self::open_on_runtime(Runtime::real(2), directory, configure).await
     }
 
-    /// A host in virtual time, for tests that start with time paused.
+    /// A server in virtual time, for tests that start with time paused.
     pub async fn simulated() -> Self {
         let runtime = Runtime::simulated(1);
         runtime.clock.set(nomadd_runtime::Clock::system().now());
@@ -57,7 +57,7 @@ impl TestHost {
         Self::open_with(runtime, directory, |_| (), configure).await
     }
 
-    /// Opens a host, and adjusts its Raft configuration as well.
+    /// Opens a server, and adjusts its Raft configuration as well.
     pub async fn open_with(
         runtime: Runtime,
         directory: TempDir,
@@ -90,7 +90,7 @@ impl TestHost {
         self.directory.path()
     }
 
-    /// Steps a simulated host's clock back by an hour, and corrects it after `duration`.
+    /// Steps a simulated server's clock back by an hour, and corrects it after `duration`.
     pub async fn set_clock_back_for(&self, duration: Duration) {
         let (clock, hour) = (&self.runtime.clock, 3600);
         // By then each of the server's periodic loops has read the clock.

@@ -460,7 +460,7 @@ async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let (index, deregistered) =
         jobs::deregister(&host.server, &caller(), "default", "x", StopOptions::default()).await.unwrap();
     assert_eq!((index, deregistered.eval_id.to_string()), (0, String::new()));
-    assert!(host.server.state().index() <= before + 1, "only the rejected registration is in the log");
+    assert!(host.server.state().index() <= before + 1, "only the rejected registration is in the Raft log");
 }
 
 #[tokio::test(flavor = "multi_thread")]

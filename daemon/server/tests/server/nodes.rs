@@ -1,4 +1,5 @@
-//! Nodes that fail, reconnect, send invalid requests, and are taken out of service.
+//! Nodes that fail, reconnect, send invalid requests, and are taken out of service. A `simulated` server runs in
+//! virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -13,7 +13,7 @@ use crate::variables::{put_variable, read_value};
 
 pub const SECRET: &str = "correct-horse-battery-staple";
 
-/// A host with one variable, and its snapshot.
+/// A test server with one variable, and its snapshot.
 pub async fn host_with_snapshot() -> (TestHost, PathBuf) {
     let host = TestHost::start(|_| ()).await;
     put_variable(&host, "db", SECRET).await;

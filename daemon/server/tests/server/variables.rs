@@ -1,4 +1,4 @@
-//! Variables: writes, check-and-set, limits, locks and subscriptions.
+//! Variables: writes, check-and-set, limits, locks and subscriptions. A `simulated` test server runs in virtual time.
 
 use std::time::Duration;
 

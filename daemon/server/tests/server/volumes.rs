@@ -1,4 +1,5 @@
-//! CSI and host volumes against fake nodes that record the operations they receive.
+//! CSI and host volumes against fake nodes that record the operations they receive. `set_failure` takes the operation
+//! that a node fails and whether its error is retryable.
 //!
 //! A controller fences an unreachable node by detaching the volume from it. `NodeConfirmation::Skipped` is `-force`.
 
@@ -76,7 +77,7 @@ async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
     assert_eq!(node.take_operations(), ["detach host1"]);
 }
 
-/// A host whose clock only the test moves, with a claim whose node is down.
+/// A server whose clock only the test moves, with a claim whose node is down.
 async fn claim_on_down_node(attach: ControllerAttach) -> (TestHost, FakeStorageNode, FakeStorageNode) {
     let mut runtime = Runtime::real(2);
     runtime.clock = Runtime::simulated(1).clock;

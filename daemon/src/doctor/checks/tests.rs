@@ -1,4 +1,4 @@
-//! Tests the checks on constructed facts.
+//! Tests the checks of `nomadd doctor` on constructed `Facts`, the data that it collects about the host.
 
 use super::*;
 

@@ -1,4 +1,6 @@
 //! Applies registration and removal of dynamic host volumes, and checks and records placements on them.
+//!
+//! A *sticky claim* binds a task group to the host volume that it requested with `sticky = true`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

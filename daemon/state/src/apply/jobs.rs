@@ -114,8 +114,8 @@ impl Applier<'_> {
         touched.summary = true;
     }
 
-    /// Writes a version that the server derives from the current one by a stop or a scale. It inherits that version's source,
-    /// except under the first command set, whose servers would not store it.
+    /// Writes a version that the server derives from the current one by a stop or a scale. It inherits that version's
+    /// submission (its source text), except under the first command set, whose servers would not store it.
     pub(crate) fn put_derived_version(
         &mut self,
         key: &NamespacedKey,

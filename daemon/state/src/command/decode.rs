@@ -4,7 +4,7 @@ use serde::Deserialize as _;
 
 use super::Command;
 
-/// A log entry that cannot be decoded.
+/// A Raft log entry that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Another release wrote it.

@@ -26,7 +26,7 @@ string_enum! {
 api_struct! {
     /// Registers a CSI volume or updates it.
     pub struct CsiVolumeUpsert {
-        /// Its `secrets` must be empty, since commands are stored in the log.
+        /// Its `secrets` must be empty, since commands are stored in the Raft log.
         pub volume: CSIVolume = "Volume",
         pub secrets: Option<Ciphertext> = "Secrets",
         /// The modify index that the volume must have; 0 means that it must not exist.

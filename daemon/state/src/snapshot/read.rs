@@ -1,8 +1,8 @@
 //! Reads a snapshot frame by frame, rebuilding indexes, counts and usage.
 //!
 //! A pin keeps a job version stored while allocations refer to it. A released allocation holds no resources although it
-//! is not terminal. A command set is a numbered group of Raft commands, and `rehearsal_note` is a string that only
-//! upgrade tests write.
+//! is not terminal. A node's generation is the Raft index of its last change that affects whether an allocation fits. A
+//! command set is a numbered group of Raft commands, and `rehearsal_note` is a string that only upgrade tests write.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -264,7 +264,7 @@ impl StateBuilder {
     fn add_allocation(
         &mut self,
         mut stored: Arc<Allocation>,
-        resources: u64,
+        resources_position: u64,
         metrics: u64,
         released: bool,
     ) -> Result<(), &'static str> {
@@ -275,7 +275,7 @@ impl StateBuilder {
             return Err("allocation record after another job's record");
         }
         let to_index = |position: u64| usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
-        let (resources, footprint) = to_index(resources)
+        let (resources, footprint) = to_index(resources_position)
             .and_then(|index| self.resources.get(index))
             .ok_or("the resources of an allocation are missing")?
             .clone();

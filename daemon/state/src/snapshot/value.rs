@@ -1,4 +1,5 @@
-//! Decodes frames. This is most of the work of reading a snapshot, so other threads do it while reading continues.
+//! Decodes the frames of a snapshot, each of which holds one object. This is most of the work of reading a snapshot, so
+//! other threads do it while reading continues.
 
 use std::sync::Arc;
 

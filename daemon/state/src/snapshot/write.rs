@@ -2,6 +2,7 @@
 //!
 //! A command set is the set of Raft commands that one release can apply; see `command/set.rs`. A pin keeps a job
 //! version stored while allocations refer to it. A released allocation holds no resources although it is not terminal.
+//! A node's generation is the Raft index of the last change that affects whether an allocation fits on it.
 //! `rehearsal_note` is a string that only upgrade tests write.
 
 use std::collections::BTreeMap;

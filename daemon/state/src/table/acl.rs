@@ -20,7 +20,7 @@ pub(crate) struct AclTables {
     pub(crate) binding_rules: OrdMap<ObjectId, Arc<AclBindingRule>>,
     /// By secret.
     pub(crate) one_time_tokens: OrdMap<SharedStr, Arc<OneTimeToken>>,
-    /// The index of the last bootstrap; 0 if there was none.
+    /// The Raft index of the last bootstrap; 0 if there was none.
     pub(crate) bootstrap_index: u64,
 }
 
@@ -48,7 +48,7 @@ impl AclTables {
 }
 
 impl State {
-    /// The index of the last ACL bootstrap, which a reset must name; 0 if there was none.
+    /// The Raft index of the last ACL bootstrap, which a reset must name; 0 if there was none.
     pub const fn acl_bootstrap_index(&self) -> u64 {
         self.acl.bootstrap_index
     }

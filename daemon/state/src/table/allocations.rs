@@ -16,7 +16,7 @@ impl State {
     pub fn allocation(&self, id: AllocationId) -> Option<&Arc<Allocation>> {
         self.allocations.get(&id)
     }
-    /// All allocations by id.
+    /// All allocations, ordered by ID.
     pub fn allocations(&self) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         self.allocations.values()
     }
@@ -24,21 +24,21 @@ impl State {
     pub fn allocation_count(&self) -> usize {
         self.allocations.len()
     }
-    /// The allocations whose ID starts with a hexadecimal prefix, by ID.
+    /// The allocations whose ID starts with a hexadecimal prefix, ordered by ID.
     pub fn allocations_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         id_range(prefix)
             .into_iter()
             .flat_map(|(low, high)| self.allocations.range(AllocationId(low)..=AllocationId(high)))
             .map(|(_, allocation)| allocation)
     }
-    /// The allocations of a job by ID, including those of an earlier job with the same name.
+    /// The allocations of a job, ordered by ID, including those of an earlier job with the same name.
     pub fn allocations_by_job(&self, namespace: &str, id: &str) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         self.job_record(namespace, id)
             .into_iter()
             .flat_map(|record| self.allocations_by_job.range((record.record_id, MIN_ID)..=(record.record_id, MAX_ID)))
             .filter_map(|(_, id)| self.allocations.get(id))
     }
-    /// The allocations of a node by id.
+    /// The allocations of a node, ordered by ID.
     pub fn allocations_by_node(&self, node: NodeId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         let on_node = self.allocations_by_node.get(&node);
         on_node.into_iter().flat_map(OrdSet::iter).filter_map(|id| self.allocations.get(id))
@@ -60,11 +60,11 @@ impl State {
             self.allocations_by_node.remove(&node);
         }
     }
-    /// The allocations that an evaluation created or last changed, by ID.
+    /// The allocations that an evaluation created or last changed, ordered by ID.
     pub fn allocations_by_evaluation(&self, id: EvaluationId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         self.allocations_by_evaluation.range((id, MIN_ID)..=(id, MAX_ID)).filter_map(|(_, id)| self.allocations.get(id))
     }
-    /// The allocations of a deployment by id.
+    /// The allocations of a deployment, ordered by ID.
     pub fn allocations_by_deployment(&self, id: DeploymentId) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         self.allocations_by_deployment.range((id, MIN_ID)..=(id, MAX_ID)).filter_map(|(_, id)| self.allocations.get(id))
     }

@@ -1,4 +1,4 @@
-//! CSI volumes with their claims. Plugins are not stored: `view` computes them from nodes and jobs.
+//! CSI volumes with their claims. Plugins are not stored: the `view` module computes them from nodes and jobs.
 
 use std::sync::Arc;
 

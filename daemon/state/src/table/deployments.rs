@@ -13,7 +13,7 @@ impl State {
     pub fn deployment(&self, id: DeploymentId) -> Option<&Arc<Deployment>> {
         self.deployments.get(&id)
     }
-    /// All deployments by id.
+    /// All deployments, ordered by ID.
     pub fn deployments(&self) -> impl DoubleEndedIterator<Item = &Arc<Deployment>> {
         self.deployments.values()
     }
@@ -40,7 +40,7 @@ impl State {
             .map(|_| 1)
             .sum()
     }
-    /// The deployments whose ID starts with a hexadecimal prefix, by ID.
+    /// The deployments whose ID starts with a hexadecimal prefix, ordered by ID.
     pub fn deployments_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Deployment>> {
         id_range(prefix)
             .into_iter()

@@ -54,7 +54,7 @@ pub(crate) struct VersionPin {
 }
 
 impl JobRecord {
-    /// The version of the job that was created at an index.
+    /// A version of the job with this create index. A job that is purged and registered again gets a new one.
     pub(crate) fn find_version(&self, create_index: u64, version: u64) -> Option<&Arc<Job>> {
         let tracked = self.versions.iter().find(|job| job.version == version && job.create_index == create_index);
         tracked.or_else(|| self.pins.get(&(create_index, version)).and_then(|pin| pin.job.as_ref()))

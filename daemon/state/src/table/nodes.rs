@@ -18,7 +18,7 @@ pub struct NodeRecord {
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) usage: NodeUsage,
     pub(crate) secret: SecretId,
-    /// The index of the last change that affects whether an allocation fits.
+    /// The node's generation: the Raft index of the last change that affects whether an allocation fits.
     pub(crate) generation: u64,
 }
 
@@ -104,7 +104,7 @@ impl State {
     pub fn node_capacity(&self, id: NodeId) -> Option<&Arc<Capacity>> {
         self.nodes.get(&id).map(|record| &record.capacity)
     }
-    /// A counter that changes with anything that affects whether an allocation fits on a node.
+    /// A node's generation: the Raft index of the last change that affects whether an allocation fits on it.
     pub fn node_generation(&self, id: NodeId) -> Option<u64> {
         self.nodes.get(&id).map(|record| record.generation)
     }

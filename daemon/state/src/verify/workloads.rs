@@ -1,4 +1,5 @@
-//! The invariants of services, variables and volumes.
+//! The invariants of services, variables and volumes. A service row is one stored service instance. A sticky claim
+//! binds a task group to the host volume that it used before.
 
 use imbl::{OrdMap, OrdSet};
 

@@ -1,6 +1,7 @@
 //! Dynamic host volumes: their state, plan rejection, and sticky claims, which bind a task group to a volume.
 //!
-//! `CommandSetRaise` enables the second numbered group of Raft commands, which volumes need.
+//! `CommandSetRaise` enables the second numbered group of Raft commands, which volumes need. `place` takes pairs of an
+//! allocation number and its CPU.
 
 use nomadd_model::spec::VolumeRequest;
 

@@ -1,6 +1,7 @@
 //! Jobs: their versions, status, summaries and deployments, and the namespaces that hold them.
 //!
-//! `CommandSetRaise` enables a newer numbered group of Raft commands.
+//! `place` takes pairs of an allocation's number and its CPU in MHz. `CommandSetRaise` enables a newer numbered group
+//! of Raft commands.
 
 use crate::*;
 

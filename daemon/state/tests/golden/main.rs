@@ -1,4 +1,4 @@
-//! Checks that this release reads the log entries and snapshots of every earlier release, field by field.
+//! Checks that this release reads the Raft log entries and snapshots of every earlier release, field by field.
 //! `commands.json` has one sample of each command, with every field set. Append new samples to it.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its fixtures has failed")]

@@ -148,8 +148,8 @@ impl Journal {
         }
     }
 
-    /// Flushes the queue after the exit has been reported, and waits until the journal has read it. The journal
-    /// resolves the sender's unit only on reading, which fails once this process is gone.
+    /// Flushes the queue after the task's exit has been reported, and waits until the journal has read it. The journal
+    /// resolves the sender's systemd unit only on reading, which fails once this process is gone.
     pub fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
             self.end_stream(stream);

@@ -84,7 +84,8 @@ pub fn list(directory: &Path, task: &str, stream: Stream) -> io::Result<Vec<LogF
     Ok(files)
 }
 
-/// Returns the message that tells the systemd journal how many lines were not copied to it.
+/// Returns the message that tells the systemd journal how many lines are only in the log file and were not copied to
+/// it.
 pub fn dropped_lines_message(lines: u64) -> String {
     format!("nomadd: {lines} lines only in the file")
 }
@@ -161,7 +162,7 @@ pub struct Writer {
     /// What was lost since the last successful write, not yet marked in the log.
     unmarked_loss: LogLoss,
     total_loss: LogLoss,
-    /// The lost length of the current line, if its remainder must be discarded too.
+    /// How many bytes of the current line were lost, if its remainder must be discarded too.
     partial_line_lost_bytes: Option<u64>,
 }
 

@@ -46,9 +46,10 @@ struct Executor {
     signals: std::fs::File,
     connections: Vec<Connection>,
     outputs: Vec<Output>,
-    /// The identity of this run's cgroups.
+    /// The inode numbers of this run's cgroups, which tell them apart from those that a later run creates at the same
+    /// paths.
     cgroup_identity: cgroup::CgroupIdentity,
-    /// The write end of the task's standard input.
+    /// Kept open while the task runs: the write end of its standard input, or the slave side of its terminal.
     stdin: Option<OwnedFd>,
     journal: Option<Journal>,
     start_report: StartReport,

@@ -138,7 +138,8 @@ impl Task {
         Ok(())
     }
 
-    /// Makes masked directories writable if a volume needs a mount point below them.
+    /// Makes masked directories (those that an empty mount hides from the container) writable if a volume needs a mount
+    /// point below them.
     fn make_masked_paths_writable(&self, root: &OwnedFd) -> Vec<OwnedFd> {
         let has_volume_below =
             |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);

@@ -40,7 +40,7 @@ impl Hierarchies {
         Self::parse(&mounts, |root| fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default())
     }
 
-    /// Parses `/proc/mounts`. `controllers` returns the content of `cgroup.controllers` at a root.
+    /// Parses `/proc/mounts`. `read_controllers` returns the content of `cgroup.controllers` at a root.
     pub fn parse(mounts: &str, controllers: impl Fn(&Path) -> String) -> Self {
         let mut hierarchies = Self::default();
         for line in mounts.lines() {

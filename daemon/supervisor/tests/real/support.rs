@@ -30,7 +30,7 @@ pub fn executor_path() -> PathBuf {
         }
         let program = std::env::current_exe().unwrap();
         let target_dir = program.parent().unwrap().parent().unwrap();
-        // `make test` has already built the binary, and other tests are using it.
+        // Under the `ci` profile, `make test` has already built the binary, and other tests are using it.
         if !target_dir.ends_with("ci") {
             let mut cargo = Command::new(env!("CARGO"));
             cargo.args(["build", "--quiet", "--bins", "--package", "nomadd-executor", "--package", "nomadd-launcher"]);
@@ -125,7 +125,7 @@ impl TestHost {
         error
     }
 
-    /// Returns a stream's content from all its log files.
+    /// Returns the content of a task's stdout or stderr from all its log files.
     pub fn log(&self, task: &str, stream: nomadd_supervisor::logs::Stream) -> String {
         let files = nomadd_supervisor::logs::list(&self.temp_dir.join("logs"), task, stream).unwrap();
         files.iter().map(|file| fs::read_to_string(&file.path).unwrap()).collect()

@@ -1,6 +1,5 @@
 //! Calls every route in the route table: without a token, with a token of another namespace, and with exactly the
-//! required capability. The target objects are in a namespace named `hidden`; a route's "rule" is the authorization
-//! that it requires.
+//! required capability. The target objects are in a namespace named `hidden`.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::{owner_policy, run_in_namespace};
 
-/// The minimal policy that satisfies a rule; `None` where only a management token does. A new kind of rule must be
-/// added here.
+/// The minimal policy that grants the required access; `None` where only a management token does. A new kind of
+/// `Access` must be added here.
 fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
     let policy_block = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
     let capability_block = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
@@ -44,7 +43,7 @@ fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
         Access::OperatorAllows(needed) => capability_block("operator", json!([needed])),
         Access::Plugin(needed) => policy_block("plugin", &needed),
     };
-    // Nomad requires these in addition to the route's own rule.
+    // Nomad requires these in addition to the route's own required access.
     let extra = match route.pattern {
         pattern if pattern.starts_with("/v1/volume") => policy_block("plugin", &"read"),
         "/v1/node/pool/{}/nodes" => policy_block("node", &"read"),
@@ -60,7 +59,8 @@ struct RouteFixture {
 }
 
 impl RouteFixture {
-    /// The status and text of a request about the objects of the namespace `hidden`. The text of a stream is left unread.
+    /// The status and text of a request about the objects of the namespace `hidden`. The body of a streaming response
+    /// is left unread.
     async fn call(&self, token: &Token, method: &str, route: &Route, rule: Access) -> (u16, String) {
         let field = |name: &str| self.allocation[name].as_str().unwrap();
         let name = match rule {

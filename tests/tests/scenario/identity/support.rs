@@ -1,4 +1,5 @@
-//! Job builders and wait helpers shared by the tests of identities, Vault, Consul and task inputs.
+//! Job builders and wait helpers shared by the tests of identities, Vault, Consul and task inputs (such as artifacts
+//! and templates).
 
 use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
 use nomadd_tests::{Agent, wait_until};

@@ -86,7 +86,7 @@ impl Fixture {
             .unwrap()
     }
 
-    /// Restarts one agent at a time, with `server` added to its `server` block and `blocks` appended.
+    /// Restarts one agent at a time, with `server` added to its server block and `blocks` appended.
     async fn rolling_restart(&mut self, server: &str, blocks: &str) {
         for number in 0..3 {
             let text = self.base_configs[number].replacen("server {\n", &format!("server {{\n{server}"), 1) + blocks;

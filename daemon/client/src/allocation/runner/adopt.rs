@@ -2,7 +2,8 @@
 //! allocation's state machine. An *executor* is the monitor process of one task, which outlives the agent.
 //!
 //! A *suspended* allocation was interrupted by a host shutdown or reboot. Its tasks start again only after a server has
-//! confirmed that it should still run.
+//! confirmed that it should still run. `unconfirmed_inputs` holds the task inputs that wait for a server to confirm the
+//! restored allocation.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -69,7 +70,7 @@ impl AllocRunner {
         results
     }
 
-    /// Resumes a task that ran inside the earlier agent's process.
+    /// Resumes a task of the mock driver, which ran inside the earlier agent's process.
     async fn resume_in_process(&mut self, name: &SharedStr, stored: &StoredTask) -> AdoptOutcome {
         if self.state_machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::RestartDelay) {
             return AdoptOutcome::Lost(LossReason::NeverStarted);

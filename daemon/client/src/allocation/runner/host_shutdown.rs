@@ -22,7 +22,8 @@ pub(super) enum HostState {
 }
 
 impl AllocRunner {
-    /// Stops the tasks. Tasks that have waited for a server's confirmation since the agent started are not started.
+    /// Stops the tasks. Tasks that have waited for a server's confirmation since the agent started are not started:
+    /// their state machine inputs, which were held back until then, are cancelled.
     pub(super) fn handle_host_shutdown(&mut self) {
         self.host_state = HostState::ShuttingDown;
         self.handle_input(AllocationInput::HostShutdown);

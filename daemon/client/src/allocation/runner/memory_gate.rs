@@ -61,8 +61,8 @@ impl MemoryGate {
     }
 }
 
-/// The memory that an allocation needs in addition to the active ones. One that has not started reuses the memory of
-/// its predecessors, and needs none if it was stopped.
+/// The memory that an allocation needs in addition to the active ones. One that has not started (it has no directories
+/// yet) reuses the memory of its predecessors, and needs none if it was stopped.
 fn additional_memory(alloc: &SharedAllocState, memory_mb: i64, memory_by_alloc: &BTreeMap<AllocationId, i64>) -> i64 {
     let view = alloc.lock();
     let assignment = &view.assigned.allocation;

@@ -57,8 +57,8 @@ pub enum Predecessor {
 
 /// Whether `new` must wait for `old` on the same node to stop. The servers give it the resources of its predecessor, of
 /// allocations that it preempts, and of those of its job that stop in the same plan. Two allocations with one name
-/// never run together. `share_volumes` means that both write to volumes, which stay on their node while allocation
-/// indexes do not, as when a job is run again.
+/// never run together. `share_volumes` means that both write to volumes, which stay on their node while the indexes in
+/// allocation names do not, as when a job is run again.
 pub fn must_wait_for(old: &Allocation, new: &Allocation, share_volumes: bool) -> bool {
     let same_job = (&old.namespace, &old.job_id) == (&new.namespace, &new.job_id);
     let is_stopped = old.desired_status.is_terminal();

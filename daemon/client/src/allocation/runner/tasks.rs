@@ -1,4 +1,4 @@
-//! Converts the actions and phases of the state machine into the desired state of each task runner.
+//! Converts the actions and task phases of the allocation's state machine into the desired state of each task runner.
 
 use std::time::Duration;
 

@@ -30,7 +30,8 @@ impl AllocationStateMachine {
         }
         let running = self.tasks.values().filter(|task| task.phase() == Phase::Running);
         let stop_ranks: BTreeSet<u8> = running.map(|task| task.rules().stop_rank()).collect();
-        // Tasks that stop in order also start in order. After a failure the restart policy of each decides instead.
+        // Tasks that stop in order also start in order, which `Rerun` does. After a failure the restart policy of each
+        // decides instead.
         let mode = if mode == RestartMode::Requested && stop_ranks.len() > 1 { RestartMode::Rerun } else { mode };
         self.tasks.values_mut().for_each(|task| task.queue_restart(reason, mode, now));
     }

@@ -1,7 +1,8 @@
 //! Tests of the task state machine: starts, exits, restarts, kills and their events.
 //!
-//! A task is *adopted* when its process is found running after an agent restart. A *rerun* restarts it together with
-//! the other tasks, in lifecycle order. The last argument of `handle` seeds the jitter of the restart delay.
+//! A task's *rules* are its settings for lifecycle, restarts and stopping. A task is *adopted* when its process is
+//! found running after an agent restart. A *rerun* restarts it together with the other tasks, in lifecycle order. The
+//! last argument of `handle` seeds the jitter of the restart delay.
 
 use nomadd_model::RestartPolicy;
 
@@ -156,7 +157,7 @@ fn long_event_details_are_truncated() {
     assert_eq!(messages(&task)[2], expected);
     let mut stored = task.stored().clone();
     stored.state.events =
-        vec![TaskEvent::new(Kind::DriverFailure, time_at(1)).with_detail(detail::DRIVER_ERROR, long_message)];
+        vec![TaskEvent::new(nomadd_model::TaskEventKind::DriverFailure, time_at(1)).with_detail(detail::DRIVER_ERROR, long_message)];
     assert_eq!(messages(&TaskStateMachine::restore(rules(), stored)), [expected]);
 }
 

@@ -75,7 +75,7 @@ pub async fn start(
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
         warnings.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
     }
-    // A container joins the namespace by itself.
+    // A container joins the allocation's network namespace by itself.
     if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) = &mut launch_spec
         && process.container.is_none()
     {

@@ -21,7 +21,8 @@ use crate::storage::{Storage, alloc_index};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// How long a step may take before a task event reports that the allocation waits for it.
+/// How long a step (one claim or mount, for example) may take before a task event reports that the allocation waits for
+/// it.
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(5);
 
 struct CsiHook {

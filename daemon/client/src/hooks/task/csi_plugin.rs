@@ -120,7 +120,7 @@ impl TaskHook for CsiPluginHook {
 }
 
 impl CsiPluginHook {
-    /// Where the plugin sees the directory for staging and publishing.
+    /// The *base directory*, below which the plugin stages and publishes volumes, as the plugin sees it.
     fn base_dir(&self) -> PathBuf {
         if self.uses_host_paths {
             return self.storage.publisher.base_dir(&self.config.id);

@@ -19,7 +19,7 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 struct IdentityHook {
     blocks: Vec<WorkloadIdentity>,
-    /// One for each block, from the first start until the task is dead.
+    /// One renewal loop for each `identity` block, from the first start until the task is dead.
     renewals: Vec<BackgroundTask>,
 }
 

@@ -41,7 +41,8 @@ impl TaskHook for NetworkHook {
             attachment = container_network.map_err(StartFailure::recoverable)?.or(attachment);
         }
         start.network = attachment.as_deref().map(network::to_task_network).unwrap_or_default();
-        // An isolated task in the host's network resolves through the agent, unless the job has its own DNS settings.
+        // An isolated task (one with its own root file system) in the host's network resolves through the agent, unless
+        // the job has its own DNS settings.
         let is_isolated = context
             .drivers
             .capabilities(&definition.driver)

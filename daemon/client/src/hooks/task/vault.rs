@@ -24,7 +24,7 @@ const TOKEN_FILE: &str = "secrets/vault_token";
 
 struct VaultHook {
     block: VaultBlock,
-    /// Absent if the node has no such cluster.
+    /// Absent if the agent has no configuration for the Vault cluster that the block names.
     session: Option<Session>,
     renewal: Option<BackgroundTask>,
 }
@@ -61,7 +61,7 @@ impl TaskHook for VaultHook {
             )));
         };
         let login = Login { task: task.clone(), block: self.block.clone(), session };
-        // The running loop replaces a renewable token. A token that is allowed to expire is replaced at the next start.
+        // The renewal loop replaces a renewable token. A token that is allowed to expire is replaced at the next start.
         let saved: Option<VaultToken> = task_files::load_private(task, PRIVATE_FILE).await;
         if self.renewal.is_some() && saved.as_ref().is_none_or(|token| login.should_renew(token)) {
             return Ok(());

@@ -53,7 +53,8 @@ impl TaskHook for VolumesHook {
     }
 }
 
-/// The task's CSI volumes that are mounted now, by label. Without its mount a task would write to the node's own disk.
+/// The task's CSI volumes that are mounted now, by the label of their `volume` block. Without its mount a task would
+/// write to the node's own disk.
 async fn mounted_csi_volumes(
     task: &TaskHandle,
     definition: &Task,

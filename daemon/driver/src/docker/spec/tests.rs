@@ -220,7 +220,7 @@ fn cpu_hard_limit_caps_a_task_at_its_cpu() {
         Fixture { customize_task, ..with_config(config) }.build_spec()
     };
     let quota = |config, mhz| process(config, mhz).map(|spec| (spec.limits.cpu_quota, spec.limits.cpu_period)).unwrap();
-    // The test host has 2000 MHz cores.
+    // The test context has 2000 MHz cores.
     assert_eq!(quota(json!({"cpu_hard_limit": true}), 500), (Some(250_000), None));
     let config = json!({"cpu_hard_limit": true, "cpu_cfs_period": 50_000});
     assert_eq!(quota(config, 3000), (Some(1_500_000), Some(50_000)));

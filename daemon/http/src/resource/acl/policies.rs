@@ -1,4 +1,5 @@
-//! ACL policies. A token may read those that apply to it.
+//! ACL policies. A token may read those that apply to it, which its grant (the policies and identity that it resolved
+//! to) lists.
 
 use nomadd_acl::Policy;
 use nomadd_model::AclPolicy;

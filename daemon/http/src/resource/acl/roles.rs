@@ -1,4 +1,5 @@
-//! ACL roles. A token may read those that it has.
+//! ACL roles. A token may read those that it has, which its grant (the policies, roles and identity that it resolved
+//! to) lists.
 
 use nomadd_model::AclRole;
 use nomadd_server::acl;

@@ -1,4 +1,5 @@
-//! ACL tokens: bootstrap, list, read, write, one-time tokens, and what the caller's own token may do.
+//! ACL tokens: bootstrap, list, read, write, one-time tokens, and what the caller's own token may do. A caller's
+//! `grant` is the policies and identity that its token resolved to.
 
 use nomadd_acl::{Capability, Level};
 use nomadd_model::{ANONYMOUS, AclToken, Redacted};

@@ -84,7 +84,7 @@ fn url_and_environment(request: &ArtifactRequest, source: &Source) -> Result<(St
         settings.push(("http.sslVerify".to_owned(), "false".to_owned()));
     }
     if url.scheme().starts_with("http") {
-        // The key limits the headers to this origin, since submodules can be anywhere.
+        // The origin in the Git configuration key limits the headers to that origin, since submodules can be anywhere.
         let key = format!("http.{}/.extraHeader", url.origin().ascii_serialization());
         for (name, value) in &http::headers(request)? {
             settings.push((key.clone(), format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()))));

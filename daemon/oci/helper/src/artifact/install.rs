@@ -1,7 +1,7 @@
-//! Inspects a staged artifact and moves it to its destination.
+//! Inspects a staged artifact (one that was downloaded to a temporary directory) and moves it to its destination.
 //!
-//! Running tasks can write to the destination, so every step there is relative to an open directory, and no link is followed
-//! out of the allocation's directory.
+//! Running tasks can write to the destination, so every step there is relative to an open directory, and no link is
+//! followed out of the allocation's directory.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -1,4 +1,5 @@
-//! Writes responses to files within the client's limits, reports progress, and verifies checksums.
+//! Writes the HTTP responses of an artifact download to files within the limits in `client.artifact`, reports progress,
+//! and verifies checksums.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

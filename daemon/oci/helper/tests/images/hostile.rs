@@ -1,4 +1,4 @@
-//! Malicious layers. Each must fail with a clear message and leave nothing inside or outside the store.
+//! Malicious image layers. Each must fail with a clear message and leave nothing inside or outside the image store.
 
 use std::ffi::CStr;
 use std::fs;

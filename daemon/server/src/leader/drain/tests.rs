@@ -120,7 +120,7 @@ impl Fixture {
         decide(&self.state, &draining, time_at(seconds))
     }
 
-    /// Applies a decision, as the loop does.
+    /// Applies a decision, as the drainer's loop does.
     fn apply_decision(&mut self, decision: &Decision) {
         let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
         let transitions =
@@ -449,7 +449,7 @@ fn node_evaluations_include_purged_jobs_with_allocations_there() {
 #[derive(Clone, Debug)]
 enum Step {
     Drainer,
-    /// The scheduler replaces a marked allocation, if it has a node for it.
+    /// The scheduler replaces an allocation that is marked for migration, if it has a node for it.
     Scheduler(usize),
     Healthy(usize),
     Stopped(usize),

@@ -10,7 +10,7 @@ use nomadd_state::{Command, EvaluationDelete, State};
 use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
 use crate::reschedule;
 
-/// An ephemeral disk is inherited through at most this many successors that never started.
+/// An ephemeral disk is inherited through at most this many successors (replacement allocations) that never started.
 const MAX_SUCCESSOR_CHAIN: usize = 16;
 /// How long the result of a sysbatch job is retained after it finished, if its node was removed. The host may only be
 /// powered off, and would run the job again.

@@ -17,7 +17,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
         }
         jobs.push(JobDeletion { key: NamespacedKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
     }
-    // Delete in chunks, or collecting ten thousand jobs would write one enormous log entry.
+    // Delete in chunks, or collecting ten thousand jobs would write one enormous Raft log entry.
     let deletions =
         jobs.chunks(MAX_DELETES_PER_ENTRY).map(|chunk| Command::JobDelete(JobDelete { jobs: chunk.to_vec() }));
     // Delete jobs first: evaluating a job whose results are gone would run its work again.

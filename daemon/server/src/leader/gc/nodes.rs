@@ -1,4 +1,4 @@
-//! Collects nodes that have been down for long enough and have no live allocations.
+//! Garbage collection of nodes that have been down for long enough and have no live allocations.
 
 use nomadd_model::NodeStatus;
 use nomadd_state::{Command, NodeDeregister, State};

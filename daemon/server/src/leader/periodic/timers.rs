@@ -58,7 +58,7 @@ impl Timers {
         self.by_time.first().map(|(time, _)| *time)
     }
 
-    /// The jobs to launch now, earliest first, each with the time that names its child.
+    /// The jobs to launch now, earliest first, each with the launch time that goes into its child job's ID.
     pub(super) fn due(&self, now: Time, limit: usize) -> Vec<(NamespacedKey, Time)> {
         let this_second = Time(now.0 - now.0.rem_euclid(NANOS_PER_SECOND));
         let due = self.by_time.iter().take_while(|(time, _)| *time <= now).take(limit);

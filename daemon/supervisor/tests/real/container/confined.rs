@@ -1,5 +1,5 @@
 //! Container confinement: no extra privileges, and no access to the host, to other tasks, or to the executor (the
-//! task's monitor process).
+//! task's monitor process). A `TestHost` is one test's directory and supervisor.
 
 use std::os::unix::fs::MetadataExt;
 

@@ -1,5 +1,7 @@
 //! The key and certificate functions of sprig, a Go template library, as far as the ring crate supports them: it signs
 //! with RSA keys but cannot generate them.
+//!
+//! A certificate and its key are passed as a record, the template value that represents a Go struct.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The semantic version functions of sprig, a Go template library. Its constraints differ from Cargo's, so each term is
-//! translated.
+//! The semantic version functions of sprig, a Go template library. Its constraints differ from Cargo's, so each term
+//! (an operator and a version, such as `>=1.2`) is translated.
 
 use semver::{Version, VersionReq};
 

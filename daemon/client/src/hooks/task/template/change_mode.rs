@@ -7,7 +7,8 @@ use nomadd_model::{ChangeScript, TaskEventKind, Template};
 
 use crate::hooks::{RestartKind, ScriptOutput, TaskHandle};
 
-/// Applies the change modes of a batch of changed templates. A restart makes the others unnecessary.
+/// Applies the change modes of a batch of changed templates. A restart makes the others unnecessary. It is `Planned`,
+/// so it does not count against the restart policy.
 pub(super) async fn apply(task: &TaskHandle, changed: &[&Template]) {
     let with_mode = |mode: &'static str| changed.iter().filter(move |template| template.change_mode == mode);
     if with_mode("restart").next().is_some() {

@@ -222,7 +222,7 @@ impl Watcher {
         }
     }
 
-    /// A later template wins over an earlier one.
+    /// Passes the variables of the `env = true` templates to the task. A later template wins over an earlier one.
     fn publish_environment(&self) {
         self.context
             .task

@@ -83,7 +83,7 @@ impl Secret {
         self.response["lease_id"].as_str().filter(|id| !id.is_empty())
     }
 
-    /// The secret's token, if the secret is a child token.
+    /// The token in the response, if the secret is itself a Vault token (a child of the task's token).
     fn child_token(&self) -> Option<&str> {
         self.response["auth"]["client_token"].as_str()
     }
