@@ -302,7 +302,7 @@ pub enum FileAccess {
 }
 
 /// Writes a new file. Fails if it exists.
-pub fn write(path: &Path, text: &str, access: FileAccess) -> anyhow::Result<()> {
+pub fn write_new_file(path: &Path, text: &str, access: FileAccess) -> anyhow::Result<()> {
     let mode = match access {
         FileAccess::Public => 0o644,
         FileAccess::OwnerOnly => 0o600,
@@ -319,7 +319,7 @@ pub fn write(path: &Path, text: &str, access: FileAccess) -> anyhow::Result<()> 
 }
 
 /// Reads a PEM file. Errors are worded as in Go.
-pub fn read(path: &str) -> Result<String, String> {
+pub fn read_pem_file(path: &str) -> Result<String, String> {
     const MAX_PEM_BYTES: usize = 8 << 20;
     crate::input::read_text(path, MAX_PEM_BYTES).map_err(|error| format!("open {path}: {error}"))
 }

@@ -180,10 +180,10 @@ impl Context {
     }
     /// Makes text bold if colour is enabled.
     pub fn bold(&self, text: &str) -> String {
-        self.paint("1", text)
+        self.with_ansi_style("1", text)
     }
     /// Applies an ANSI style such as `1;91` if colour is enabled.
-    pub fn paint(&self, style: &str, text: &str) -> String {
+    pub fn with_ansi_style(&self, style: &str, text: &str) -> String {
         if self.color && !text.is_empty() { format!("\u{1b}[{style}m{text}\u{1b}[0m") } else { text.to_owned() }
     }
 }

@@ -42,7 +42,7 @@ impl Failure {
         Self { code: 1, message: sanitize(&message.into()) }
     }
     /// A failed request: `Error <action>: <cause>`, with advice if there is any.
-    pub fn request(action: &str, error: &ApiError) -> Self {
+    pub fn from_api_error(action: &str, error: &ApiError) -> Self {
         let hint = match error {
             ApiError::Unreachable { address, .. } => format!("\n{}", unreachable_advice(address)),
             // A server that knows the cause appends it after a colon, and general advice would only distract from it.
@@ -133,14 +133,14 @@ mod tests {
         let unreachable = ApiError::Unreachable { request: "Get".to_owned(), address, error };
         let no_leader = ApiError::Status { status: 500, body: "No cluster leader".to_owned() };
         for (error, advice) in [(unreachable, "systemctl status nomadd"), (no_leader, "server members")] {
-            let message = Failure::request("querying jobs", &error).message;
+            let message = Failure::from_api_error("querying jobs", &error).message;
             let (first, next) = message.split_once('\n').unwrap();
             assert!(first.starts_with("Error querying jobs: ") && next.contains(advice), "{message}");
         }
     }
 
     fn message(status: u16, body: &str) -> String {
-        Failure::request("applying namespace", &ApiError::Status { status, body: body.to_owned() }).message
+        Failure::from_api_error("applying namespace", &ApiError::Status { status, body: body.to_owned() }).message
     }
 
     #[test]

@@ -16,7 +16,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 static COMMAND_HAS_UI_PAGE: AtomicBool = AtomicBool::new(false);
 
 /// The page of a job.
-pub fn job_page(id: &str, namespace: &str) -> String {
+pub fn job_ui_path(id: &str, namespace: &str) -> String {
     format!("/jobs/{}@{}", encode_path_segment(id), encode_path_segment(namespace))
 }
 
@@ -30,8 +30,8 @@ pub async fn print_web_ui_link(context: &Context, subject: &str, page: &str) {
     COMMAND_HAS_UI_PAGE.store(true, Ordering::Relaxed);
     let url = format!("{}/ui{page}", context.client.address);
     if links_enabled(context).await {
-        let label = context.paint("1;35", &format!("==> View {subject} in the Web UI:"));
-        eprintln!("\n\n{label} {}", context.paint("34", &printable(&url)));
+        let label = context.with_ansi_style("1;35", &format!("==> View {subject} in the Web UI:"));
+        eprintln!("\n\n{label} {}", context.with_ansi_style("34", &printable(&url)));
     }
     if context.open_ui
         && let Err(error) = browser::open(&url).await

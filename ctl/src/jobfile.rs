@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use nomadd_jobspec::{Dialect, Options, SIZE_LIMIT, Source, Variables};
+use nomadd_jobspec::{Dialect, MAX_FILE_BYTES, Options, Source, Variables};
 use nomadd_model::{JobSubmission, spec};
 
 use crate::context::Context;
@@ -110,7 +110,7 @@ pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
 /// Reads the text of a local job file.
 fn read_local(path: &str) -> Result<String, String> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
-    crate::input::read_text(path, SIZE_LIMIT).map_err(|error| match error.io_kind() {
+    crate::input::read_text(path, MAX_FILE_BYTES).map_err(|error| match error.io_kind() {
         Some(ErrorKind::NotFound) => format!("source path error: stat {}: {error}", absolute.display()),
         Some(ErrorKind::IsADirectory) => format!("{} is a directory, not a job file", absolute.display()),
         _ => error.to_string(),
@@ -134,7 +134,7 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
         variables.flags.push((name.to_owned(), value.to_owned()));
     }
     for path in &flags.variable_files {
-        let text = crate::input::read_text(path, SIZE_LIMIT).map_err(|error| {
+        let text = crate::input::read_text(path, MAX_FILE_BYTES).map_err(|error| {
             parse_error(format!(
                 "unable to parse var file: <nil>: Failed to read file; failed to read {path:?}: open {path}: {error}"
             ))

@@ -45,16 +45,20 @@ impl MonitorResult {
 
 /// Monitors an evaluation and its deployment until they finish.
 pub async fn follow_evaluation(context: &Context, id: &str, id_length: IdLength) -> CommandResult {
-    watch_evaluation(context, id, id_length).await.map(MonitorResult::exit_code)
+    follow_evaluation_with_result(context, id, id_length).await.map(MonitorResult::exit_code)
 }
 
 /// Like [`follow_evaluation`], but returns the detailed result. Also prints the unmet `depends_on` blocks of groups
 /// that wait for a dependency or whose dependency has failed.
-pub async fn watch_evaluation(context: &Context, id: &str, id_length: IdLength) -> Result<MonitorResult, Failure> {
+pub async fn follow_evaluation_with_result(
+    context: &Context,
+    id: &str,
+    id_length: IdLength,
+) -> Result<MonitorResult, Failure> {
     let mut id = id.to_owned();
     loop {
         print_heading(context, &format!("Monitoring evaluation {:?}", id_length.format(&id)));
-        let (evaluation, has_unplaced_allocations) = watch_one(context, &id, id_length).await?;
+        let (evaluation, has_unplaced_allocations) = follow_one_evaluation(context, &id, id_length).await?;
         if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
             let client = &find::with_namespace(context, &evaluation.namespace).client;
             let unmet =
@@ -89,7 +93,11 @@ pub async fn watch_evaluation(context: &Context, id: &str, id_length: IdLength) 
 }
 
 /// Monitors one evaluation until it is terminal. Returns it, and whether some allocations could not be placed.
-async fn watch_one(context: &Context, id: &str, id_length: IdLength) -> Result<(Evaluation, bool), Failure> {
+async fn follow_one_evaluation(
+    context: &Context,
+    id: &str,
+    id_length: IdLength,
+) -> Result<(Evaluation, bool), Failure> {
     let mut printed = PrintedState::default();
     let mut index = 0;
     loop {
@@ -101,7 +109,7 @@ async fn watch_one(context: &Context, id: &str, id_length: IdLength) -> Result<(
         let response = retry::call::<Evaluation>(context, request, |error| evaluation_failure(id, error)).await?;
         index = response.meta.index;
         let request = Request::get(format!("{path}/allocations"));
-        let to_failure = |error: &ApiError| Failure::request("reading allocations", error);
+        let to_failure = |error: &ApiError| Failure::from_api_error("reading allocations", error);
         let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
         for line in printed.update(&response.value, &allocations.value.unwrap_or_default(), id_length) {
             print_detail(&line);
@@ -122,7 +130,7 @@ fn evaluation_failure(id: &str, error: &ApiError) -> Failure {
     if error.is_not_found() {
         return Failure::new(format!("No evaluation with id {id:?} found"));
     }
-    Failure::request("reading evaluation", error)
+    Failure::from_api_error("reading evaluation", error)
 }
 
 /// Prints the final status of an evaluation and its placement failures.

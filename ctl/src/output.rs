@@ -8,7 +8,7 @@ use crate::failure::Failure;
 
 /// The output format flags.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Output {
+pub struct OutputFlags {
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
@@ -37,14 +37,14 @@ pub enum Format {
     Name,
 }
 
-impl Output {
+impl OutputFlags {
     /// Whether a machine-readable format is requested.
     pub fn is_machine_readable(&self) -> bool {
         self.json || self.template.is_some() || !matches!(self.format, None | Some(Format::Table))
     }
 
     /// Prints a value in the requested format. For the default format it prints nothing and returns false.
-    pub fn print(&self, response: &impl serde::Serialize) -> Result<bool, Failure> {
+    pub fn print_if_formatted(&self, response: &impl serde::Serialize) -> Result<bool, Failure> {
         if !self.is_machine_readable() {
             return Ok(false);
         }

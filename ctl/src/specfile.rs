@@ -12,7 +12,7 @@ use crate::failure::Failure;
 pub use file::{Syntax, read, read_spec, write_private};
 
 /// The keys of a block that have not been consumed yet. Each value is a `Node` of the syntax tree.
-pub struct Fields {
+pub struct SpecFields {
     /// The location of the block.
     position: Position,
     number_mode: NumberMode,
@@ -46,7 +46,7 @@ fn parse_failure(position: &Position, message: impl std::fmt::Display) -> Failur
     Failure::new(format!("Error parsing {position}: {message}"))
 }
 
-impl Fields {
+impl SpecFields {
     /// Parses a file.
     pub fn parse(name: &str, text: &str) -> Result<Self, Failure> {
         Self::parse_with(name, text, NumberMode::AsValues)
@@ -69,7 +69,7 @@ impl Fields {
     }
 
     /// Also accepts the API's spelling of keys, such as `ModifyIndex` for `modify_index`.
-    pub fn with_api_names(mut self) -> Self {
+    pub fn accept_api_key_spelling(mut self) -> Self {
         for key in self.entries.keys().cloned().collect::<Vec<_>>() {
             let renamed = snake_case(&key);
             // If a file has both spellings, the API one is left over, and `reject_unknown_keys` rejects it.
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn reads_keys_and_reports_an_unknown_key_with_its_position() {
         let text = "name = \"a\"\nmeta {\n  x = 1\n}\nlist = [\"u\"]\ndescripton = \"d\"\n";
-        let mut fields = Fields::parse("f.hcl", text).unwrap_or_else(|failure| panic!("{}", failure.message));
+        let mut fields = SpecFields::parse("f.hcl", text).unwrap_or_else(|failure| panic!("{}", failure.message));
         assert_eq!(fields.take_string("name").ok().flatten().as_deref(), Some("a"));
         assert_eq!(fields.take_map("meta").ok().flatten(), Some(BTreeMap::from([("x".into(), "1".into())])));
         assert_eq!(fields.take_strings("list").ok().flatten(), Some(vec!["u".into()]));
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn suggests_the_nearest_key_rather_than_its_opposite() {
-        let mut fields = Fields::parse("f.hcl", "disabled_task_driver = []\n").unwrap();
+        let mut fields = SpecFields::parse("f.hcl", "disabled_task_driver = []\n").unwrap();
         fields.take_strings("enabled_task_drivers").unwrap();
         fields.take_strings("disabled_task_drivers").unwrap();
         assert!(fields.reject_unknown_keys().unwrap_err().message.ends_with("did you mean \"disabled_task_drivers\"?"));
@@ -300,7 +300,8 @@ mod tests {
 
     #[test]
     fn type_errors_name_the_actual_type() {
-        let mut fields = Fields::parse("f.hcl", "name = [1]\nmeta = 3\n").unwrap_or_else(|f| panic!("{}", f.message));
+        let mut fields =
+            SpecFields::parse("f.hcl", "name = [1]\nmeta = 3\n").unwrap_or_else(|f| panic!("{}", f.message));
         let message = |failure: Option<Failure>| failure.map(|failure| failure.message).unwrap_or_default();
         assert_eq!(
             message(fields.take_string("name").err()),

@@ -26,7 +26,8 @@ pub async fn rpc_address(config: &Config, directory: &Path) -> String {
     if name.parse::<SocketAddr>().is_ok() {
         return name.clone();
     }
-    let bind = config.rpc.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.rpc)));
+    let bind =
+        config.rpc_addresses.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.rpc)));
     let gossip_ip = config.advertise_serf.parse::<SocketAddr>().ok().map(|address| address.ip());
     let resolved = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(name)).await {
         Ok(Ok(resolved)) => {

@@ -14,13 +14,13 @@ use anyhow::Context as _;
 use nomadd_client::{Client, TunnelHandler};
 use nomadd_config::{Config, Interfaces, LoadedConfig, Mode};
 use nomadd_gossip::hosts::ADDRESS_ATTRIBUTE;
-use nomadd_http::{AgentInfo, App, Forwarder, Limits, Listener};
+use nomadd_http::{AgentInfo, App, ConnectionLimits, Forwarder, Listener};
 use nomadd_rpc::Network;
 use nomadd_runtime::Runtime;
 use nomadd_runtime::log::{Format, Level, Log, Options as LogOptions, RotatedFile};
 
 use crate::advertise::rpc_address;
-use crate::cli::Options;
+use crate::cli::AgentOptions;
 use crate::control::AgentControl;
 use crate::data_dir::DataDirs;
 use crate::discovery::Discovery;
@@ -43,7 +43,7 @@ const BLOCKING_THREAD_GRACE: Duration = Duration::from_secs(1);
 
 /// `nomadd config validate`.
 pub fn validate(paths: &[PathBuf]) -> ExitCode {
-    let options = Options { files: paths.to_vec(), ..Options::default() };
+    let options = AgentOptions { files: paths.to_vec(), ..AgentOptions::default() };
     let validation =
         load_config(&options, &interfaces::read()).and_then(|loaded| config_check::check_without_starting(&loaded));
     match validation {
@@ -62,7 +62,7 @@ pub fn validate(paths: &[PathBuf]) -> ExitCode {
 }
 
 /// `nomadd agent`.
-pub fn run(options: Options) -> ExitCode {
+pub fn run(options: AgentOptions) -> ExitCode {
     // Files that tasks of other users read, such as their hosts file, must not depend on the caller's umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let host_interfaces = interfaces::read();
@@ -108,8 +108,8 @@ pub fn print_line(line: fmt::Arguments<'_>) {
 }
 
 /// Loads the configuration that the command line names.
-pub fn load_config(options: &Options, interfaces: &Interfaces) -> Result<LoadedConfig, String> {
-    let sources = nomadd_config::read(&options.files).map_err(|problem| problem.to_string())?;
+pub fn load_config(options: &AgentOptions, interfaces: &Interfaces) -> Result<LoadedConfig, String> {
+    let sources = nomadd_config::read_config_files(&options.files).map_err(|problem| problem.to_string())?;
     let loaded = nomadd_config::load(options.mode, &sources, &options.flags, interfaces);
     loaded.map_err(|problems| problems.to_string()).and_then(require_role)
 }
@@ -123,16 +123,16 @@ pub fn require_role(loaded: LoadedConfig) -> Result<LoadedConfig, String> {
 }
 
 /// Runs the agent, from binding its first port to the end of its shutdown.
-async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow::Result<ExitCode> {
+async fn serve(options: AgentOptions, loaded: LoadedConfig, threads: usize) -> anyhow::Result<ExitCode> {
     // An error that affects the client fails its start later. Without a client it is only a warning.
     let warnings = config_check::check(&loaded)
         .unwrap_or_else(|problem| loaded.warnings.iter().map(ToString::to_string).chain([problem]).collect());
     let LoadedConfig { mut config, raw, .. } = loaded;
     let mut signals = Signals::listen().context("cannot listen for signals")?;
-    let runtime = Runtime::real(threads);
+    let runtime = Runtime::with_blocking_threads(threads);
     // Each task and each connection needs at least one file descriptor.
     let nofile_limit = nomadd_client::raise_nofile_limit();
-    allocator::start_reclaimer(&runtime);
+    allocator::start_memory_reclaimer(&runtime);
     let recorder = MetricsRecorder::install();
     let listeners = bind_http_listeners(&config).await?;
     let dirs = DataDirs::prepare(&config)?;
@@ -203,7 +203,7 @@ async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow
         let serve: TunnelHandler = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
         role.client.serve_control_stream(Arc::clone(&role.connection), serve);
     }
-    let limits = Limits {
+    let limits = ConnectionLimits {
         connections_per_client: config.limits.http_max_conns_per_client,
         handshake_timeout: config.limits.https_handshake_timeout.to_std(),
     };
@@ -214,7 +214,7 @@ async fn serve(options: Options, loaded: LoadedConfig, threads: usize) -> anyhow
 
     let reloader = Reloader {
         options,
-        initial_raw: raw,
+        initial_raw_config: raw,
         config: config.clone(),
         log,
         security,
@@ -308,7 +308,7 @@ fn build_app(
         config: config.clone(),
         name,
         server: server.map(|role| role.server.clone()),
-        servers: servers.clone(),
+        server_list: servers.clone(),
         gossip_encrypted: server.is_some_and(|role| role.gossip_encrypted),
         client: client.map(|role| role.client.clone()),
         hosts,
@@ -382,7 +382,7 @@ async fn wait_for_stop(reloader: &Reloader, signals: &mut Signals, runtime: &Run
 }
 
 async fn bind_http_listeners(config: &Config) -> anyhow::Result<Vec<Listener>> {
-    let (mut addresses, mut listeners) = (config.http.clone(), Vec::new());
+    let (mut addresses, mut listeners) = (config.http_addresses.clone(), Vec::new());
     // Bind IPv6 addresses first, because the wildcard 0.0.0.0 takes whatever they leave.
     addresses.sort_by_key(std::net::SocketAddr::is_ipv4);
     for address in addresses {
@@ -454,9 +454,9 @@ mod tests {
             return eprintln!("SKIPPED: there is no IPv6 here");
         }
         let port = nomadd_runtime::listen::bind(([0; 4], 0).into()).await.unwrap().local_addr().unwrap().port();
-        let options = Options { mode: Mode::Development, ..Options::default() };
+        let options = AgentOptions { mode: Mode::Development, ..AgentOptions::default() };
         let mut config = load_config(&options, &Interfaces::default()).unwrap().config;
-        config.http = vec![([0; 4], port).into(), (std::net::Ipv6Addr::LOCALHOST, port).into()];
+        config.http_addresses = vec![([0; 4], port).into(), (std::net::Ipv6Addr::LOCALHOST, port).into()];
         assert_eq!(bind_http_listeners(&config).await.unwrap().len(), 2);
     }
 

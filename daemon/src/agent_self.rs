@@ -19,14 +19,14 @@ pub fn configuration(config: &Config, name: &str) -> Map<String, Value> {
             merged.extend(fields);
         }
     }
-    merged.insert("Server".to_owned(), server(&config.server));
+    merged.insert("Server".to_owned(), server_json(&config.server));
     let mut client_json = client(&config.client);
     // One `json!` with all keys would exceed the macro recursion limit.
-    client_json["Artifact"] = artifact(&config.client.artifact);
+    client_json["Artifact"] = artifact_json(&config.client.artifact);
     client_json["HostVolumesDir"] = json!(path_or_empty(config.client.host_volumes_dir.as_deref()));
     client_json["HostVolumePluginDir"] = json!(path_or_empty(config.client.host_volume_plugin_dir.as_deref()));
     client_json["ChrootEnv"] = json!(config.client.chroot_env);
-    client_json["Drain"] = config.client.drain_on_shutdown.map_or(Value::Null, drain);
+    client_json["Drain"] = config.client.drain_on_shutdown.map_or(Value::Null, drain_json);
     merged.insert("Client".to_owned(), client_json);
     merged
 }
@@ -77,8 +77,8 @@ fn block_fields(config: &Config) -> Value {
             "MinQuorum": config.autopilot.min_quorum,
             "ServerStabilizationTime": config.autopilot.server_stabilization_time,
         },
-        "Consuls": config.consul.iter().map(consul).collect::<Vec<_>>(),
-        "Vaults": config.vaults.iter().map(|(name, settings)| vault(name, settings)).collect::<Vec<_>>(),
+        "Consuls": config.consul.iter().map(consul_json).collect::<Vec<_>>(),
+        "Vaults": config.vaults.iter().map(|(name, settings)| vault_json(name, settings)).collect::<Vec<_>>(),
         "TLSConfig": {
             "EnableHTTP": config.tls.http,
             "EnableRPC": config.tls.rpc,
@@ -91,7 +91,7 @@ fn block_fields(config: &Config) -> Value {
             "TLSCipherSuites": config.tls.cipher_suites.join(","),
             "TLSMinVersion": config.tls.min_version.name(),
         },
-        "UI": ui(&config.ui),
+        "UI": ui_json(&config.ui),
         "Limits": {
             "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,
             "HTTPSHandshakeTimeout": config.limits.https_handshake_timeout.to_string(),
@@ -128,7 +128,7 @@ fn path_or_empty(path: Option<&Path>) -> &Path {
     path.unwrap_or(Path::new(""))
 }
 
-fn ui(ui: &Ui) -> Value {
+fn ui_json(ui: &Ui) -> Value {
     let sources = |directive: &str| ui.content_security_policy.get(directive);
     json!({
         "Enabled": ui.enabled,
@@ -148,7 +148,7 @@ fn ui(ui: &Ui) -> Value {
     })
 }
 
-fn consul(consul: &Consul) -> Value {
+fn consul_json(consul: &Consul) -> Value {
     json!({
         "Name": "default",
         "Addr": without_credentials(&consul.address),
@@ -163,7 +163,7 @@ fn consul(consul: &Consul) -> Value {
     })
 }
 
-fn vault(name: &str, vault: &Vault) -> Value {
+fn vault_json(name: &str, vault: &Vault) -> Value {
     let default_identity = vault.default_identity.as_ref().map(|identity| {
         json!({ "Audience": identity.audience, "TTL": identity.ttl, "Env": identity.env, "File": identity.file,
             "ExtraClaims": identity.extra_claims })
@@ -185,7 +185,7 @@ fn vault(name: &str, vault: &Vault) -> Value {
     })
 }
 
-fn artifact(artifact: &Artifact) -> Value {
+fn artifact_json(artifact: &Artifact) -> Value {
     json!({
         "HTTPReadTimeout": artifact.http_read_timeout.to_string(),
         "HTTPMaxSize": artifact.http_max_size.to_string(),
@@ -200,7 +200,7 @@ fn artifact(artifact: &Artifact) -> Value {
     })
 }
 
-fn server_join(join: &Join) -> Value {
+fn server_join_json(join: &Join) -> Value {
     json!({
         "RetryJoin": join.retry,
         "StartJoin": join.start,
@@ -209,11 +209,11 @@ fn server_join(join: &Join) -> Value {
     })
 }
 
-fn drain(drain: Drain) -> Value {
+fn drain_json(drain: Drain) -> Value {
     json!({ "Deadline": drain.deadline.to_string(), "IgnoreSystemJobs": drain.ignore_system_jobs, "Force": drain.force })
 }
 
-fn search(search: &Search) -> Value {
+fn search_json(search: &Search) -> Value {
     json!({
         "FuzzyEnabled": search.fuzzy_enabled,
         "LimitQuery": search.limit_query,
@@ -222,7 +222,7 @@ fn search(search: &Search) -> Value {
     })
 }
 
-fn server(server: &Server) -> Value {
+fn server_json(server: &Server) -> Value {
     json!({
         "Enabled": server.enabled,
         "BootstrapExpect": server.bootstrap_expect,
@@ -235,7 +235,7 @@ fn server(server: &Server) -> Value {
         "NonVotingServer": false,
         "RaftSnapshotInterval": server.raft_snapshot_interval.to_string(),
         "EnabledSchedulers": (!server.enabled_schedulers.is_empty()).then_some(&server.enabled_schedulers),
-        "Search": search(&server.search),
+        "Search": search_json(&server.search),
         "NumSchedulers": server.num_schedulers,
         "RaftProtocol": 3,
         "RaftSnapshotThreshold": server.raft_snapshot_threshold,
@@ -255,7 +255,7 @@ fn server(server: &Server) -> Value {
         "JobGCThreshold": server.gc.job.to_string(),
         "NodeGCThreshold": server.gc.node.to_string(),
         "DeploymentGCThreshold": server.gc.deployment.to_string(),
-        "ServerJoin": server_join(&server.join),
+        "ServerJoin": server_join_json(&server.join),
         "RetryJoin": [],
         "StartJoin": [],
     })
@@ -270,7 +270,7 @@ fn client(client: &Client) -> Value {
         "Meta": client.meta,
         "Options": client.options,
         "Servers": client.servers,
-        "ServerJoin": server_join(&client.join),
+        "ServerJoin": server_join_json(&client.join),
         "StateDir": client.state_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         "AllocDir": client.alloc_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         "NetworkInterface": client.network_interface,

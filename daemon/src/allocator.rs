@@ -22,7 +22,7 @@ const BURST_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// Starts jemalloc's background thread, and an async task that releases memory and code pages after each burst.
 /// Start-up counts as the first burst.
-pub fn start_reclaimer(runtime: &Runtime) {
+pub fn start_memory_reclaimer(runtime: &Runtime) {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::debug!(%error, "cannot start jemalloc's background thread; unused memory is released only during activity");
     }

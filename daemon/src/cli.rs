@@ -14,7 +14,7 @@ use crate::doctor;
 #[derive(Debug)]
 pub enum Action {
     /// Run the agent.
-    Agent(Options),
+    Agent(AgentOptions),
     /// Validate configuration files and directories.
     Validate(Vec<PathBuf>),
     /// Check the host.
@@ -29,7 +29,7 @@ pub enum Action {
 
 /// The options of `nomadd agent`.
 #[derive(Debug, Default)]
-pub struct Options {
+pub struct AgentOptions {
     /// `-dev`, or as configured.
     pub mode: Mode,
     /// Configuration files and directories, in order.
@@ -171,8 +171,8 @@ pub fn parse(arguments: &[String]) -> Result<Action, UsageError> {
     }
 }
 
-fn agent_options(args: &[&str]) -> Result<Options, UsageError> {
-    let mut options = Options::default();
+fn agent_options(args: &[&str]) -> Result<AgentOptions, UsageError> {
+    let mut options = AgentOptions::default();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(flag) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|flag| !flag.is_empty())
@@ -192,7 +192,7 @@ fn agent_options(args: &[&str]) -> Result<Options, UsageError> {
         };
         match name {
             "config" => options.files.push(PathBuf::from(value()?)),
-            "dev" => options.mode = if parse_bool(name, inline_value)? { Mode::Development } else { Mode::Configured },
+            "dev" => options.mode = if parse_bool(name, inline_value)? { Mode::Development } else { Mode::Normal },
             _ => {
                 let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == name) else {
                     if let Some((block, key)) = block_flag(name) {
@@ -382,7 +382,7 @@ The flags -consul-* and -vault-* set the keys of the consul and vault blocks:
 mod tests {
     use super::*;
 
-    fn agent_flags(args: &[&str]) -> Result<Options, UsageError> {
+    fn agent_flags(args: &[&str]) -> Result<AgentOptions, UsageError> {
         agent_options(args)
     }
 
@@ -413,7 +413,7 @@ mod tests {
         let pair = format!("odd={value}");
         let flags = agent_flags(&["-data-dir=/data", "-client", "-meta", &pair]).unwrap().flags;
         let interfaces = nomadd_config::Interfaces::default();
-        let config = nomadd_config::load(Mode::Configured, &[], &flags, &interfaces).unwrap().config;
+        let config = nomadd_config::load(Mode::Normal, &[], &flags, &interfaces).unwrap().config;
         assert_eq!(config.client.meta["odd"], value);
     }
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use nomadd_client::{
     AddressFamily, Bridge, ClientConfig, GcConfig, Hairpin, HostNetwork, HostVolume, JournalMode, LoopbackPolicy,
-    NetworkConfig, PortBindScope, Reserved, SupervisorChoice,
+    NetworkConfig, PortBindScope, Reserved, SupervisorKind,
 };
 use nomadd_config::{Config, Mode};
 use nomadd_model::{PreemptionConfig, SchedulerConfiguration, SharedStr};
-use nomadd_server::autopilot::Settings;
+use nomadd_server::autopilot::AutopilotSettings;
 use nomadd_server::config::SearchConfig;
 
 use crate::data_dir::DataDirs;
@@ -34,7 +34,7 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
     server.rpc_address = config.advertise_rpc.as_str().into();
     server.version = crate::NOMAD_VERSION.into();
     server.bootstrap_expect = u32::try_from(settings.bootstrap_expect).unwrap_or(0);
-    server.autopilot = Settings {
+    server.autopilot = AutopilotSettings {
         cleanup_dead_servers: config.autopilot.cleanup_dead_servers,
         last_contact_threshold: config.autopilot.last_contact_threshold,
         max_trailing_logs: config.autopilot.max_trailing_logs,
@@ -61,9 +61,9 @@ pub fn server(config: &Config, name: &str, id: &str, directory: PathBuf) -> noma
     server.job_tracked_versions = settings.job_tracked_versions;
     server.job_max_source_size = settings.job_max_source_size;
     server.scheduler = scheduler(&settings.scheduler);
-    server.acl = integrations::acl(config);
-    server.identity = integrations::identity(config);
-    server.driver_check = Arc::new(|driver, config| {
+    server.acl = integrations::acl_config(config);
+    server.identity = integrations::identity_config(config);
+    server.driver_config_check = Arc::new(|driver, config| {
         nomadd_driver::registry::validate_config(driver, config).map_err(|error| error.to_string())
     });
     server
@@ -76,7 +76,7 @@ pub fn scheduler(settings: &nomadd_config::Scheduler) -> SchedulerConfiguration 
         memory_oversubscription_enabled: settings.memory_oversubscription,
         reject_job_registration: settings.reject_job_registration,
         pause_eval_broker: settings.pause_eval_broker,
-        node_limit_for_feasibility_checks: settings.node_limit,
+        node_limit_for_feasibility_checks: settings.max_scored_nodes,
         preemption_config: PreemptionConfig {
             batch_scheduler_enabled: settings.preempt_batch,
             system_scheduler_enabled: settings.preempt_system,
@@ -125,9 +125,9 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
     client.host_volumes_dir = dirs.host_volumes.clone();
     client.host_volume_plugin_dir = dirs.host_volume_plugins.clone();
     client.template = settings.template.clone();
-    client.artifact = integrations::artifact(&settings.artifact);
-    client.vault = integrations::vaults(config);
-    client.consul = integrations::consul(config);
+    client.artifact = integrations::artifact_config(&settings.artifact);
+    client.vault = integrations::vault_configs(config);
+    client.consul = integrations::consul_config(config);
     client.name = name.to_owned();
     client.region = config.region.clone();
     client.datacenter = config.datacenter.clone();
@@ -203,9 +203,9 @@ pub fn client(config: &Config, dirs: &DataDirs, name: &str) -> anyhow::Result<Cl
     }
     client.journal = if settings.journal { JournalMode::FilesAndJournal } else { JournalMode::FilesOnly };
     client.supervisor = match settings.supervisor.to_ascii_lowercase().as_str() {
-        "systemd" => SupervisorChoice::Systemd,
-        "direct" => SupervisorChoice::Direct,
-        _ => SupervisorChoice::Auto,
+        "systemd" => SupervisorKind::Systemd,
+        "direct" => SupervisorKind::Direct,
+        _ => SupervisorKind::Auto,
     };
     // The warnings of this call are dropped here, because the `config_check` module reports them.
     driver_config::apply(config, &mut client.drivers)?;
@@ -229,7 +229,7 @@ pub fn host_volumes(settings: &nomadd_config::Client) -> BTreeMap<String, HostVo
 
 #[cfg(test)]
 pub mod tests {
-    use nomadd_config::{Interfaces, LoadedConfig, Source};
+    use nomadd_config::{Interfaces, LoadedConfig, SourceFile};
 
     use super::*;
 
@@ -237,8 +237,8 @@ pub mod tests {
     pub fn load_client_config(text: &str) -> LoadedConfig {
         let text =
             format!("data_dir = \"/nowhere\"\nbind_addr = \"10.0.0.7\"\nclient {{\n  enabled = true\n}}\n{text}");
-        let sources = [Source { name: "a.hcl".to_owned(), text }];
-        nomadd_config::load(Mode::Configured, &sources, &[], &Interfaces::default()).unwrap()
+        let sources = [SourceFile { name: "a.hcl".to_owned(), text }];
+        nomadd_config::load(Mode::Normal, &sources, &[], &Interfaces::default()).unwrap()
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use nomadd_config::{Config, LoadedConfig};
-use nomadd_discovery::upstream::{HttpClient, SetupError};
-use nomadd_driver::{DriverConfig, Registry};
+use nomadd_discovery::external_consul::{HttpClient, SetupError};
+use nomadd_driver::{DriverConfig, DriverRegistry};
 use nomadd_gossip::GossipKey;
 use nomadd_runtime::Runtime;
 use nomadd_text::error_chain;
@@ -52,12 +52,12 @@ pub fn check(loaded: &LoadedConfig) -> Result<Vec<String>, String> {
 pub fn check_without_starting(loaded: &LoadedConfig) -> Result<Vec<String>, String> {
     let (config, mut warnings) = (&loaded.config, check(loaded)?);
     let mut endpoints =
-        Vec::from_iter(integrations::consul(config).map(|consul| ("consul".to_owned(), consul.endpoint)));
+        Vec::from_iter(integrations::consul_config(config).map(|consul| ("consul".to_owned(), consul.endpoint)));
     if config.client.enabled {
         let mut drivers = DriverConfig::default();
         driver_config::apply(config, &mut drivers).map_err(|error| error_chain(&*error))?;
-        Registry::new(&drivers).map_err(|error| error_chain(&error))?;
-        let vaults = integrations::vaults(config).into_iter();
+        DriverRegistry::new(&drivers).map_err(|error| error_chain(&error))?;
+        let vaults = integrations::vault_configs(config).into_iter();
         endpoints.extend(vaults.map(|vault| (format!("vault {:?}", vault.name), vault.endpoint)));
         let missing =
             config.client.host_volumes.iter().filter(|(_, volume)| matches!(volume.path.try_exists(), Ok(false)));
@@ -75,7 +75,7 @@ pub fn check_without_starting(loaded: &LoadedConfig) -> Result<Vec<String>, Stri
             Err(error) => return Err(format!("{block}: {error}")),
         }
     }
-    if let Err(error) = TransportSecurity::new(config, &Runtime::real(1)) {
+    if let Err(error) = TransportSecurity::new(config, &Runtime::with_blocking_threads(1)) {
         warnings.push(format!("{}; {STARTUP_BLOCKED_NOTE}", error_chain(&*error)));
     }
     Ok(warnings)

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nomadd_acl::{Acl, AclCache, Level};
+use nomadd_acl::{AccessLevel, Acl, AclCache};
 use nomadd_discovery::{Backend, BackendError, BlockingQuery, Cache, Catalog as _, KvListing, Permissions, Watch};
-use nomadd_model::{DataKey, KvWrite, Redacted, TokenRefusal};
+use nomadd_model::{KvWrite, Redacted, SubscriptionKey, TokenRefusal};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
     CallError, Connection, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse, Method, RpcError, encode,
@@ -71,7 +71,7 @@ impl ConsulBackend {
     async fn servers_enforce_acls(&self) -> bool {
         let subscribe = || async {
             let mut watch = self.cache.watch(token_cache_key(""));
-            drop(timeout(FIRST_GRANT_TIMEOUT, watch.value()).await);
+            drop(timeout(FIRST_GRANT_TIMEOUT, watch.wait_for_value()).await);
             watch
         };
         let anonymous = self.anonymous_grant.get_or_init(subscribe).await.current();
@@ -126,8 +126,9 @@ impl Backend for ConsulBackend {
         if acl.is_management() {
             return Ok(None);
         }
-        let reads_services = acl.workload().is_some() || acl.allows_in_any_namespace(nomadd_acl::Capability::ReadJob);
-        if !reads_services && !acl.allows_node(Level::Read) {
+        let reads_services =
+            acl.workload().is_some() || acl.allows_in_any_namespace(nomadd_acl::NamespaceCapability::ReadJob);
+        if !reads_services && !acl.allows_node(AccessLevel::Read) {
             return Err(backend_error(
                 403,
                 "Permission denied: the catalog needs read-job in a namespace, or node read; send a token as X-Consul-Token",
@@ -196,12 +197,12 @@ impl Permissions for CatalogAcl {
         self.0.allows_services(namespace)
     }
     fn allows_nodes(&self) -> bool {
-        self.0.allows_node(Level::Read)
+        self.0.allows_node(AccessLevel::Read)
     }
 }
 
-fn token_cache_key(token: &str) -> DataKey {
-    DataKey::Token { secret: Redacted(token.to_owned()) }
+fn token_cache_key(token: &str) -> SubscriptionKey {
+    SubscriptionKey::Token { secret: Redacted(token.to_owned()) }
 }
 
 fn backend_error(status: u16, message: impl std::fmt::Display) -> BackendError {

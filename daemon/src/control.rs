@@ -26,7 +26,7 @@ pub struct AgentControl {
     pub name: String,
     pub server: Option<Server>,
     /// The server list of a client-only agent.
-    pub servers: Option<ServerList>,
+    pub server_list: Option<ServerList>,
     /// Whether gossip is encrypted.
     pub gossip_encrypted: bool,
     pub client: Option<Client>,
@@ -158,7 +158,7 @@ impl AgentHandle for AgentControl {
         self.known_servers()
     }
     async fn set_servers(&self, addresses: Vec<String>) -> Result<(), String> {
-        let Some(servers) = &self.servers else {
+        let Some(servers) = &self.server_list else {
             return Err(
                 "the server list cannot be changed, because this agent's client uses the server in the same process"
                     .to_owned(),
@@ -170,11 +170,11 @@ impl AgentHandle for AgentControl {
             .await;
         replaced.map_err(|error| format!("none of these servers responded, so the list is unchanged: {error}"))
     }
-    fn prometheus(&self, sampled_gauges: &[Gauge]) -> String {
+    fn prometheus_text(&self, sampled_gauges: &[Gauge]) -> String {
         self.update_gauges();
         self.recorder.prometheus(sampled_gauges)
     }
-    fn metrics(&self, sampled_gauges: &[Gauge]) -> MetricsSummary {
+    fn metrics_summary(&self, sampled_gauges: &[Gauge]) -> MetricsSummary {
         self.update_gauges();
         self.recorder.summary(self.runtime.clock.now(), sampled_gauges)
     }
@@ -182,7 +182,7 @@ impl AgentHandle for AgentControl {
 
 impl AgentControl {
     fn known_servers(&self) -> Vec<String> {
-        match &self.servers {
+        match &self.server_list {
             Some(servers) => servers.addresses(),
             None => vec![self.config.advertise_rpc.clone()],
         }
@@ -200,7 +200,7 @@ impl AgentControl {
 fn format_last_contact(since: Duration) -> String {
     if since.is_zero() {
         "0".to_owned()
-    } else if since == nomadd_raft::NEVER {
+    } else if since == nomadd_raft::NEVER_CONTACTED {
         "never".to_owned()
     } else {
         format!("{since:?}")
@@ -230,6 +230,6 @@ mod tests {
         assert_eq!(members(&configuration), expected);
         assert_eq!(format_last_contact(Duration::ZERO), "0");
         assert_eq!(format_last_contact(Duration::from_micros(52_476)), "52.476ms");
-        assert_eq!(format_last_contact(nomadd_raft::NEVER), "never");
+        assert_eq!(format_last_contact(nomadd_raft::NEVER_CONTACTED), "never");
     }
 }

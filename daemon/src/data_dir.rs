@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn a_new_data_dir_is_traversable_but_its_state_is_private() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
-        let loaded = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap();
+        let loaded = nomadd_config::load(Mode::Normal, &[], &flags, &Interfaces::default()).unwrap();
         let temporary = tempfile::tempdir().unwrap();
         let data = temporary.path().join("data");
         let mut config = Config { data_dir: Some(data.clone()), ..loaded.config };
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn the_state_directories_include_container_volumes() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
-        let config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
+        let config = nomadd_config::load(Mode::Normal, &[], &flags, &Interfaces::default()).unwrap().config;
         let state_dirs = DataDirs::with_root(Path::new("/data"), &config).state_dirs(&config);
         assert_eq!(state_dirs, ["/data/alloc", "/data/client", "/data/images/volumes"].map(PathBuf::from));
     }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn changing_alloc_dir_is_rejected_if_it_would_strand_container_volumes() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
-        let mut config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
+        let mut config = nomadd_config::load(Mode::Normal, &[], &flags, &Interfaces::default()).unwrap().config;
         let temporary = tempfile::tempdir().unwrap();
         let [data, disk] = ["data", "disk"].map(|name| temporary.path().join(name));
         let (old_path, new_path) = (data.join("images/volumes"), disk.join("images/volumes"));

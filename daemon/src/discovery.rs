@@ -11,13 +11,13 @@ use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use ipnet::Ipv4Net;
 use nomadd_config::Config;
+use nomadd_discovery::external_consul::Consul;
 use nomadd_discovery::resolved::Route;
-use nomadd_discovery::upstream::Consul;
-use nomadd_discovery::{AgentIdentity, Cache, Listeners, Service, Source, SourceError, Updates};
-use nomadd_model::DataKey;
+use nomadd_discovery::{AgentIdentity, Cache, CacheSource, ListenerKind, Listeners, SourceError, ValueStream};
+use nomadd_model::SubscriptionKey;
 use nomadd_network::ReleasePorts;
-use nomadd_network::resolver::{self, BridgeTarget, TaskResolver};
-use nomadd_rpc::{Connection, InProcess};
+use nomadd_network::resolver::{self, BridgeDnsSocket, TaskResolver};
+use nomadd_rpc::{Connection, InProcessConnection};
 use nomadd_runtime::Runtime;
 use nomadd_server::Server;
 use nomadd_server::watch::Subscription;
@@ -50,7 +50,7 @@ impl Discovery {
         }
         // Only root can give tasks a network or a root directory of their own.
         let can_isolate = config.client.enabled && rustix::process::geteuid().is_root();
-        let bridge = can_isolate.then(|| gateway(&config.client.network.bridge_subnet)).flatten();
+        let bridge = can_isolate.then(|| bridge_gateway(&config.client.network.bridge_subnet)).flatten();
         let advertised = config.advertise_http.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
         let identity = AgentIdentity {
             name: name.to_owned(),
@@ -64,7 +64,7 @@ impl Discovery {
         let listeners = Listeners::start(listener_config, Arc::clone(&cache) as _, runtime);
         // Another process on the DNS port is most likely a Consul agent, and the host may already route the domain to
         // it.
-        let has_dns = listeners.address(Service::Dns).is_some();
+        let has_dns = listeners.address(ListenerKind::Dns).is_some();
         // With a real Consul the cache is fed from it, and tasks reach the cache on separate sockets.
         let resolver = match (has_dns || settings.external_consul) && can_isolate && settings.task_dns {
             true => task_resolver(&listeners, bridge, config, dirs, runtime).await,
@@ -84,8 +84,11 @@ impl Discovery {
     }
 
     /// The discovery settings for the client's allocation networks.
-    pub fn for_client(&self) -> nomadd_network::Discovery {
-        nomadd_network::Discovery { listeners: Some(Arc::clone(&self.listeners) as _), resolver: self.resolver.clone() }
+    pub fn for_client(&self) -> nomadd_network::ServiceDiscovery {
+        nomadd_network::ServiceDiscovery {
+            listeners: Some(Arc::clone(&self.listeners) as _),
+            resolver: self.resolver.clone(),
+        }
     }
 
     /// Starts serving from the client's cache, or else from the server's state.
@@ -99,11 +102,14 @@ impl Discovery {
         let (cache, connection): (_, Arc<dyn Connection>) = match (client, server) {
             (Some(role), _) => (role.client.catalog(), Arc::clone(&role.connection)),
             (None, Some(role)) => {
-                let mut source: Arc<dyn Source> = Arc::new(LocalSource(role.server.clone()));
-                if let Some(consul) = integrations::consul(config) {
-                    source = Consul::new(&consul).context("cannot use the consul block")?.source(source);
+                let mut source: Arc<dyn CacheSource> = Arc::new(LocalSource(role.server.clone()));
+                if let Some(consul) = integrations::consul_config(config) {
+                    source = Consul::new(&consul).context("cannot use the consul block")?.source_with_fallback(source);
                 }
-                (Cache::new(source, runtime.clone()), Arc::new(InProcess::new(Arc::new(role.rpc_service.clone()))))
+                (
+                    Cache::new(source, runtime.clone()),
+                    Arc::new(InProcessConnection::new(Arc::new(role.rpc_service.clone()))),
+                )
             }
             (None, None) => return Ok(()),
         };
@@ -137,7 +143,7 @@ async fn task_resolver(
     let loopback_dns_port = serve_dns(Ipv4Addr::LOCALHOST, None)?;
     let bridge = bridge.and_then(|bridge| {
         let interface = config.client.network.bridge_name.clone();
-        Some(BridgeTarget { interface, gateway: bridge.addr(), port: serve_dns(bridge.addr(), Some(bridge))? })
+        Some(BridgeDnsSocket { interface, gateway: bridge.addr(), port: serve_dns(bridge.addr(), Some(bridge))? })
     });
     let host_resolv_conf_path = dirs.client_state.join("resolv.conf");
     let settings = resolver::Config {
@@ -147,27 +153,27 @@ async fn task_resolver(
         forwarded_ttl: nomadd_discovery::FORWARDED_TTL,
     };
     let resolver = TaskResolver::new(settings, runtime.blocking_pool.clone());
-    resolver.resume().await;
+    resolver.restore_dns_redirect().await;
     Some(Arc::new(resolver))
 }
 
 /// The address that the CNI plugins give the bridge, which is the first of its subnet.
-fn gateway(subnet: &str) -> Option<Ipv4Net> {
+fn bridge_gateway(subnet: &str) -> Option<Ipv4Net> {
     let subnet: Ipv4Net = subnet.parse().ok()?;
     Ipv4Net::new(subnet.hosts().next()?, subnet.prefix_len()).ok()
 }
 
 impl ReleasePorts for SharedListeners {
     fn release<'a>(&'a self, ports: &'a [u16]) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-        Box::pin(self.0.release_ports(ports))
+        Box::pin(self.0.close_on_ports(ports))
     }
 }
 
 #[async_trait]
-impl Source for LocalSource {
-    async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
+impl CacheSource for LocalSource {
+    async fn subscribe(&self, key: &SubscriptionKey) -> Result<ValueStream, SourceError> {
         // A server that has not caught up with the leader would report existing services as missing.
-        self.0.catch_up().await.map_err(SourceError::new)?;
+        self.0.wait_for_read_index().await.map_err(SourceError::new)?;
         let next = |mut subscription: Subscription| async move { Some((Ok(subscription.next().await), subscription)) };
         Ok(futures_util::stream::unfold(Subscription::new(self.0.clone(), key.clone()), next).boxed())
     }

@@ -125,7 +125,7 @@ mod tests {
         "#;
         let mut drivers = DriverConfig::default();
         apply(&load_client_config(text).config, &mut drivers).unwrap();
-        let registry = nomadd_driver::Registry::new(&drivers).unwrap();
+        let registry = nomadd_driver::DriverRegistry::new(&drivers).unwrap();
         assert_eq!(registry.available(), ["raw_exec"]);
         let detected = registry.fingerprint().into_iter().filter(|(_, driver)| driver.detected);
         assert_eq!(detected.map(|(name, _)| name).collect::<Vec<_>>(), ["raw_exec"]);

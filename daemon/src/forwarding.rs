@@ -6,7 +6,7 @@
 
 use async_trait::async_trait;
 use nomadd_client::servers::ServerList;
-use nomadd_http::{AgentRole, ForwardError, Forwarder, Peer};
+use nomadd_http::{AgentRole, ForwardError, ForwardTarget, Forwarder};
 use nomadd_model::NodeId;
 use nomadd_rpc::{Network, RpcError, TrafficClass, Tunnel, TunnelHello};
 use nomadd_runtime::Runtime;
@@ -22,8 +22,8 @@ pub struct ServerForwarder {
 }
 
 impl ServerForwarder {
-    fn peer_at(&self, address: String) -> Peer {
-        if address == *self.server.config().rpc_address { Peer::Local } else { Peer::Server(address) }
+    fn peer_at(&self, address: String) -> ForwardTarget {
+        if address == *self.server.config().rpc_address { ForwardTarget::Local } else { ForwardTarget::Server(address) }
     }
 }
 
@@ -36,22 +36,25 @@ impl Forwarder for ServerForwarder {
             (false, _) => AgentRole::Follower,
         }
     }
-    fn leader(&self) -> Result<Peer, ForwardError> {
+    fn leader(&self) -> Result<ForwardTarget, ForwardError> {
         if self.server.is_leader() {
-            return Ok(Peer::Local);
+            return Ok(ForwardTarget::Local);
         }
-        self.server.leader().map(|leader| Peer::Server(leader.address)).ok_or_else(|| no_leader_error(&self.server))
+        self.server
+            .leader()
+            .map(|leader| ForwardTarget::Server(leader.address))
+            .ok_or_else(|| no_leader_error(&self.server))
     }
-    fn any_server(&self) -> Result<Peer, ForwardError> {
-        Ok(Peer::Local)
+    fn any_server(&self) -> Result<ForwardTarget, ForwardError> {
+        Ok(ForwardTarget::Local)
     }
-    fn server(&self, name: &str) -> Result<Peer, ForwardError> {
+    fn server(&self, name: &str) -> Result<ForwardTarget, ForwardError> {
         if name == "leader" {
             return self.leader();
         }
         let config = self.server.config();
         if *name == *config.name || name == format!("{}.{}", config.name, config.region) || *name == *config.id {
-            return Ok(Peer::Local);
+            return Ok(ForwardTarget::Local);
         }
         let full_name = format!("{name}.{}", config.region);
         let members = self.server.cluster().map(nomadd_server::cluster::Cluster::servers).unwrap_or_default();
@@ -60,53 +63,53 @@ impl Forwarder for ServerForwarder {
             .find(|member| *member.name == *name || *member.name == *full_name || member.id.to_string() == name);
         found.map(|member| self.peer_at(member.rpc_address)).ok_or_else(|| ForwardError::UnknownServer(name.to_owned()))
     }
-    fn region(&self, name: &str) -> Result<Peer, ForwardError> {
+    fn region(&self, name: &str) -> Result<ForwardTarget, ForwardError> {
         let mut alive = self.server.cluster().map(|cluster| cluster.alive_servers_in(name)).unwrap_or_default();
         if alive.is_empty() {
             return Err(ForwardError::NoRegion);
         }
         let chosen = alive.swap_remove((self.runtime.random.next_u64() % alive.len() as u64) as usize);
-        Ok(Peer::Region(name.to_owned(), chosen.rpc_address))
+        Ok(ForwardTarget::Region(name.to_owned(), chosen.rpc_address))
     }
-    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
+    async fn node(&self, id: NodeId) -> Result<ForwardTarget, ForwardError> {
         if self.local_node_id == Some(id) {
-            return Ok(Peer::Local);
+            return Ok(ForwardTarget::Local);
         }
-        if self.server.streams().is_connected(id) {
-            return Ok(Peer::Node(id));
+        if self.server.control_streams().is_connected(id) {
+            return Ok(ForwardTarget::Node(id));
         }
         if self.server.state().node(id).is_none() {
             return Err(ForwardError::NoNode(format!("Unknown node {id}")));
         }
         match self.server.find_server_for_node(id).await {
-            Some(server) => Ok(Peer::Server(server.address)),
+            Some(server) => Ok(ForwardTarget::Server(server.address)),
             None => {
                 Err(ForwardError::NoNode(format!("no server has a connection with node {id}; is its agent running?")))
             }
         }
     }
-    async fn open(&self, peer: &Peer) -> Result<Tunnel, ForwardError> {
+    async fn open(&self, peer: &ForwardTarget) -> Result<Tunnel, ForwardError> {
         let unreachable = |error: RpcError| ForwardError::Unreachable(error.to_string());
         match peer {
-            Peer::Local => Err(ForwardError::Unreachable("this agent itself".to_owned())),
-            Peer::Server(address) => self
+            ForwardTarget::Local => Err(ForwardError::Unreachable("this agent itself".to_owned())),
+            ForwardTarget::Server(address) => self
                 .network
                 .connection(address, TrafficClass::Bulk)
                 .tunnel(TunnelHello::Http)
                 .await
                 .map_err(unreachable),
-            Peer::Region(name, address) => {
+            ForwardTarget::Region(name, address) => {
                 let connection = self.network.connection_to_region(address, TrafficClass::Bulk, &name.as_str().into());
                 connection.tunnel(TunnelHello::Http).await.map_err(unreachable)
             }
-            Peer::Node(id) => {
-                let opening = self.server.streams().open_tunnel(*id, self.runtime.random.id());
+            ForwardTarget::Node(id) => {
+                let opening = self.server.control_streams().open_tunnel(*id, self.runtime.random.id());
                 opening.await.map_err(|error| ForwardError::NoNode(format!("node {id}: {error}")))
             }
         }
     }
     async fn catch_up(&self) -> Result<(), ForwardError> {
-        self.server.catch_up().await.map_err(|_| no_leader_error(&self.server))
+        self.server.wait_for_read_index().await.map_err(|_| no_leader_error(&self.server))
     }
 }
 
@@ -131,25 +134,25 @@ impl Forwarder for ClientForwarder {
     fn role(&self) -> AgentRole {
         AgentRole::Client
     }
-    fn leader(&self) -> Result<Peer, ForwardError> {
+    fn leader(&self) -> Result<ForwardTarget, ForwardError> {
         self.any_server()
     }
-    fn any_server(&self) -> Result<Peer, ForwardError> {
+    fn any_server(&self) -> Result<ForwardTarget, ForwardError> {
         let no_server_error =
             || ForwardError::NoServer("no servers are known; see client.servers and client.server_join".to_owned());
-        self.servers.current().map(Peer::Server).ok_or_else(no_server_error)
+        self.servers.current().map(ForwardTarget::Server).ok_or_else(no_server_error)
     }
-    fn server(&self, _: &str) -> Result<Peer, ForwardError> {
+    fn server(&self, _: &str) -> Result<ForwardTarget, ForwardError> {
         self.any_server()
     }
-    fn region(&self, _: &str) -> Result<Peer, ForwardError> {
+    fn region(&self, _: &str) -> Result<ForwardTarget, ForwardError> {
         self.any_server()
     }
-    async fn node(&self, _: NodeId) -> Result<Peer, ForwardError> {
+    async fn node(&self, _: NodeId) -> Result<ForwardTarget, ForwardError> {
         self.any_server()
     }
-    async fn open(&self, peer: &Peer) -> Result<Tunnel, ForwardError> {
-        let Peer::Server(address) = peer else {
+    async fn open(&self, peer: &ForwardTarget) -> Result<Tunnel, ForwardError> {
+        let ForwardTarget::Server(address) = peer else {
             return Err(ForwardError::NoServer(format!("{peer:?} is not a server")));
         };
         let opened = self.network.connection(address, TrafficClass::Bulk).tunnel(TunnelHello::Http).await;
@@ -171,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stopped_raft_node_reports_unavailable_instead_of_no_leader() {
-        let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::real(1));
+        let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::with_blocking_threads(1));
         let member = nomadd_raft::Server { name: "s1.global".into(), address: "127.0.0.1:4647".into() };
         let path = directory.path().join("raft");
         let mut raft_config = nomadd_raft::Config::new(path, member, Durability::NoSync, runtime.clone());

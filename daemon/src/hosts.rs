@@ -36,7 +36,7 @@ const DEFAULT_HTTP_PORT: u16 = 4646;
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(1);
 /// After its first seconds, a server refreshes its seeds, to find unknown members, once per this many
 /// `CREDENTIALS_INTERVAL`s.
-const RESEED_TICKS: u64 = 10;
+const SEED_REFRESH_INTERVALS: u64 = 10;
 const MIN_JOIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(60);
 /// How long the host list waits for a server to report the hosts outside the pool.
@@ -60,7 +60,7 @@ pub struct Hosts {
 }
 
 /// The state shared by a member's async tasks.
-struct Membership {
+struct MembershipState {
     pool: HostGossipPool,
     store: MembershipStore,
     seeds: watch::Sender<Vec<SocketAddr>>,
@@ -86,7 +86,7 @@ impl HostPoolPort {
 
     async fn try_bind(config: &Config, dirs: &DataDirs) -> anyhow::Result<Self> {
         let store = MembershipStore::open(config, dirs);
-        let ip = config.serf.first().map_or([0, 0, 0, 0].into(), SocketAddr::ip);
+        let ip = config.serf_addresses.first().map_or([0, 0, 0, 0].into(), SocketAddr::ip);
         let resolved = tokio::net::lookup_host(&config.advertise_serf).await;
         let advertise = resolved.ok().and_then(|resolved| preferred_address(SocketAddr::new(ip, 0), resolved));
         let mut advertise =
@@ -155,7 +155,7 @@ impl Hosts {
         };
         let pool = HostGossipPool::new(local.clone(), sockets, advertise, Timing::for_host_pool(), runtime.clone());
         let seeds = watch::Sender::default();
-        let membership = Arc::new(Membership { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
+        let membership = Arc::new(MembershipState { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
         runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&membership).join_loop());
         if let Some(server) = &server {
             runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&membership).sync_from_local_server(server.clone()));
@@ -215,7 +215,7 @@ fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, local: Host) -> Vec
     members
 }
 
-impl Membership {
+impl MembershipState {
     async fn apply_credentials(&self, credentials: PoolCredentials) {
         if let Err(error) = self.pool.apply_credentials(credentials).await {
             tracing::warn!("this agent does not gossip with the other hosts: {error}");
@@ -251,7 +251,7 @@ impl Membership {
                 self.apply_credentials(credentials.clone()).await;
                 applied = Some(credentials);
             }
-            if tick < RESEED_TICKS || tick % RESEED_TICKS == 0 {
+            if tick < SEED_REFRESH_INTERVALS || tick % SEED_REFRESH_INTERVALS == 0 {
                 self.seeds.send_replace(issuer::seeds(&server));
             }
             tokio::time::sleep(CREDENTIALS_INTERVAL).await;
@@ -261,7 +261,7 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
-    use nomadd_config::{Interfaces, Source};
+    use nomadd_config::{Interfaces, SourceFile};
 
     use super::*;
 
@@ -269,8 +269,8 @@ mod tests {
     fn default_gossip_port_is_used_only_with_the_default_http_port() {
         let candidates = |ports: &str, previous| {
             let text = format!("data_dir = \"/d\"\nbind_addr = \"10.0.0.7\"\nports {{\n{ports}\n}}\n");
-            let sources = [Source { name: "a.hcl".to_owned(), text }];
-            let loaded = nomadd_config::load(Mode::Configured, &sources, &[], &Interfaces::default()).unwrap();
+            let sources = [SourceFile { name: "a.hcl".to_owned(), text }];
+            let loaded = nomadd_config::load(Mode::Normal, &sources, &[], &Interfaces::default()).unwrap();
             candidate_ports(&loaded.config, previous)
         };
         assert_eq!(candidates("", 0), (vec![4649], 0));

@@ -2,13 +2,13 @@
 
 use nomadd_client::VaultConfig;
 use nomadd_config::{Artifact, Config, UpstreamTls};
-use nomadd_discovery::upstream::{ConsulConfig, Endpoint};
+use nomadd_discovery::external_consul::{ConsulConfig, Endpoint};
 use nomadd_driver::artifact::ArtifactConfig;
 use nomadd_model::Redacted;
 use nomadd_server::config::{AclConfig, IdentityConfig, VaultIdentity};
 
 /// The server's access control.
-pub fn acl(config: &Config) -> AclConfig {
+pub fn acl_config(config: &Config) -> AclConfig {
     AclConfig {
         enabled: config.acl.enabled,
         authoritative_region: config.server.authoritative_region.as_str().into(),
@@ -21,7 +21,7 @@ pub fn acl(config: &Config) -> AclConfig {
 }
 
 /// The server's workload identity settings.
-pub fn identity(config: &Config) -> IdentityConfig {
+pub fn identity_config(config: &Config) -> IdentityConfig {
     let identity_for = |vault: &nomadd_config::Vault| match vault.default_identity.clone() {
         None => VaultIdentity::default(),
         Some(nomadd_config::DefaultIdentity { audience, ttl, env, file, extra_claims }) => {
@@ -37,7 +37,7 @@ pub fn identity(config: &Config) -> IdentityConfig {
 }
 
 /// The Vault clusters that the client's tasks may use.
-pub fn vaults(config: &Config) -> Vec<VaultConfig> {
+pub fn vault_configs(config: &Config) -> Vec<VaultConfig> {
     let to_config = |(name, vault): (&String, &nomadd_config::Vault)| VaultConfig {
         name: name.clone(),
         endpoint: endpoint(&vault.address, &vault.tls),
@@ -50,7 +50,7 @@ pub fn vaults(config: &Config) -> Vec<VaultConfig> {
 }
 
 /// The external Consul, if one is configured. As in Nomad, the token may come from the environment instead of a file.
-pub fn consul(config: &Config) -> Option<ConsulConfig> {
+pub fn consul_config(config: &Config) -> Option<ConsulConfig> {
     let consul = config.consul.as_ref()?;
     let token = Some(consul.token.0.clone()).filter(|token| !token.is_empty());
     Some(ConsulConfig {
@@ -62,7 +62,7 @@ pub fn consul(config: &Config) -> Option<ConsulConfig> {
 }
 
 /// The limits of artifact downloads.
-pub fn artifact(artifact: &Artifact) -> ArtifactConfig {
+pub fn artifact_config(artifact: &Artifact) -> ArtifactConfig {
     ArtifactConfig {
         http_read_timeout: artifact.http_read_timeout.to_std(),
         git_timeout: artifact.git_timeout.to_std(),

@@ -19,7 +19,7 @@ pub fn read() -> Interfaces {
             addresses: Vec::new(),
             up: entry.flags.contains(InterfaceFlags::IFF_UP),
             loopback: entry.flags.contains(InterfaceFlags::IFF_LOOPBACK),
-            is_virtual_bridge: is_internal_bridge(&Path::new("/sys/class/net").join(&entry.interface_name)),
+            is_virtual_bridge: is_virtual_bridge(&Path::new("/sys/class/net").join(&entry.interface_name)),
         });
         let address = entry.address.as_ref().and_then(to_ip_addr);
         let prefix = entry.netmask.as_ref().and_then(to_ip_addr).map_or(0, prefix_length);
@@ -47,7 +47,7 @@ fn prefix_length(mask: IpAddr) -> u8 {
 }
 
 /// Whether an interface is a bridge that is not backed by a physical device, such as docker0 or nomadd's own bridge.
-fn is_internal_bridge(interface: &Path) -> bool {
+fn is_virtual_bridge(interface: &Path) -> bool {
     interface.join("bridge").exists() && !has_device(interface)
 }
 
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_bridge_without_a_device_is_internal() {
+    fn only_a_bridge_without_a_device_is_virtual() {
         let directory = tempfile::tempdir().unwrap();
         let path_of = |name: &str| directory.path().join(name);
         for path in ["docker0/bridge", "veth1", "br0/bridge", "bond0", "eth0/device"] {
@@ -88,11 +88,11 @@ mod tests {
         for (upper, lower) in [("docker0", "veth1"), ("br0", "bond0"), ("bond0", "eth0")] {
             symlink(path_of(lower), path_of(upper).join(format!("lower_{lower}"))).unwrap();
         }
-        assert!(is_internal_bridge(&path_of("docker0")));
+        assert!(is_virtual_bridge(&path_of("docker0")));
         assert!(
-            !is_internal_bridge(&path_of("br0"))
-                && !is_internal_bridge(&path_of("eth0"))
-                && !is_internal_bridge(&path_of("veth1"))
+            !is_virtual_bridge(&path_of("br0"))
+                && !is_virtual_bridge(&path_of("eth0"))
+                && !is_virtual_bridge(&path_of("veth1"))
         );
     }
 }

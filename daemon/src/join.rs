@@ -220,7 +220,7 @@ where
         failed += 1;
         let Some(delay) = retry_delay(failed, fast_retries, join) else {
             tracing::error!(failed, %reason, "cannot join a server and retry_max is reached; the agent is stopping");
-            return runtime.tasks.fail();
+            return runtime.tasks.report_fatal_failure();
         };
         tracing::warn!(%reason, retry_in_secs = delay.as_secs_f64(), "cannot join a server; retrying");
         tokio::time::sleep(delay + runtime.random.jitter(delay / 8)).await;
@@ -244,7 +244,7 @@ mod tests {
 
     use async_trait::async_trait;
     use nomadd_rpc::{
-        Connection, Dial, Method, RpcError, ServerAddress, ServerHelloResponse, Tunnel, TunnelHello, Updates,
+        Connection, Dial, Method, RpcError, ServerAddress, ServerHelloResponse, Tunnel, TunnelHello, UpdateStream,
     };
 
     use super::*;
@@ -292,7 +292,7 @@ mod tests {
             let hello = ServerHelloResponse { members, ..ServerHelloResponse::default() };
             if self.0 { Ok(nomadd_rpc::encode(&hello)?) } else { Err(RpcError::Unreachable) }
         }
-        async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<Updates, RpcError> {
+        async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<UpdateStream, RpcError> {
             Err(RpcError::Unreachable)
         }
         async fn tunnel(&self, _: TunnelHello) -> Result<Tunnel, RpcError> {
@@ -304,7 +304,7 @@ mod tests {
     async fn a_client_reruns_its_command_until_a_server_responds() {
         let directory = tempfile::tempdir().unwrap();
         let servers_file = directory.path().join("servers");
-        let runtime = Runtime::real(1);
+        let runtime = Runtime::with_blocking_threads(1);
         let servers = ServerList::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
         let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
         let saved_path = directory.path().join("kept");
@@ -329,7 +329,7 @@ mod tests {
         std::fs::write(&servers_file, "b").unwrap();
         let configured_addresses = vec![format!("exec:cat {}", servers_file.display())];
         let start = || {
-            let runtime = Runtime::real(1);
+            let runtime = Runtime::with_blocking_threads(1);
             let servers = ServerList::start(Vec::new(), "global", Arc::new(SingleServerDialer("b:7")), runtime.clone());
             let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
             spawn_server_discovery(

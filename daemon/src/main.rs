@@ -51,11 +51,11 @@ fn main() -> ExitCode {
 }
 
 fn expand_sockaddr(template: &str) -> Result<String, String> {
-    nomadd_config::address::expand(template, &interfaces::read())
+    nomadd_config::address::expand_templates(template, &interfaces::read())
 }
 
 fn run_agent_cli() -> ExitCode {
-    nomadd_template::worker::declare_available();
+    nomadd_template::worker::declare_built_in();
     nomadd_driver::declare_image_helper_built_in();
     let arguments = match std::env::args_os().skip(1).map(OsString::into_string).collect::<Result<Vec<_>, _>>() {
         Ok(arguments) => arguments,

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use nomadd_config::{Config, Tls, TlsVersion};
 use nomadd_http::TlsProvider;
 use nomadd_rpc::{
-    Connection, Dial, Https, HttpsClientAuth, Limits, MinTlsVersion, Network, NetworkConfig, Reachability, Role,
-    TlsFiles, TlsPolicy, TrafficClass, UpgradeMode,
+    Connection, Dial, HttpsClientAuth, HttpsTlsConfig, Limits, MinTlsVersion, Network, NetworkConfig, Reachability,
+    Role, TlsFiles, TlsPolicy, TrafficClass, UpgradeMode,
 };
 use nomadd_runtime::Runtime;
 
@@ -46,7 +46,7 @@ impl nomadd_raft::Peers for Dialer {
 pub struct TransportSecurity {
     /// The RPC transport to other agents.
     pub network: Network,
-    https: Option<Arc<Https>>,
+    https: Option<Arc<HttpsTlsConfig>>,
 }
 
 fn tls_files(tls: &Tls) -> Option<TlsFiles> {
@@ -68,7 +68,7 @@ impl TransportSecurity {
             role: if config.server.enabled { Role::Server } else { Role::Client },
             tls: files.clone().filter(|_| tls.rpc),
             verify_server_hostname: tls.verify_server_hostname,
-            upgrade_mode: if tls.rpc_upgrade_mode { UpgradeMode::Mixed } else { UpgradeMode::Strict },
+            upgrade_mode: if tls.rpc_upgrade_mode { UpgradeMode::AllowPlaintext } else { UpgradeMode::Strict },
             limits: Limits {
                 handshake_timeout: config.limits.rpc_handshake_timeout.to_std(),
                 max_connections_per_address: config.limits.rpc_max_conns_per_client,
@@ -80,9 +80,9 @@ impl TransportSecurity {
             Network::new(network_config, runtime.clone()).context("cannot use the certificates of the tls block")?;
         let client_auth = if tls.verify_https_client { HttpsClientAuth::Required } else { HttpsClientAuth::Disabled };
         let https = match files.filter(|_| tls.http) {
-            Some(files) => {
-                Some(Arc::new(Https::new(&files, client_auth).context("cannot use the certificates of the tls block")?))
-            }
+            Some(files) => Some(Arc::new(
+                HttpsTlsConfig::new(&files, client_auth).context("cannot use the certificates of the tls block")?,
+            )),
             None => None,
         };
         Ok(Self { network, https })

@@ -6,7 +6,7 @@ use nomadd_config::{Config, RawConfig, Tls};
 use nomadd_runtime::log::{Level, Log};
 
 use crate::agent;
-use crate::cli::Options;
+use crate::cli::AgentOptions;
 use crate::network::TransportSecurity;
 use crate::{component_config, config_check, interfaces};
 
@@ -24,9 +24,9 @@ const RELOADABLE_KEYS: [&str; 7] = [
 /// The state needed to reload the configuration.
 pub struct Reloader {
     /// The files and flags to load.
-    pub options: Options,
+    pub options: AgentOptions,
     /// The merged keys and values at start-up, before decoding.
-    pub initial_raw: RawConfig,
+    pub initial_raw_config: RawConfig,
     /// The configuration in use.
     pub config: Config,
     /// The agent's log.
@@ -70,7 +70,7 @@ impl Reloader {
         self.log.set_level(level);
         // A server that started with a key has written its keyring.
         let has_keyring = !self.config.server.encrypt.0.is_empty();
-        let pending_restart = keys_needing_restart(self.initial_raw.differences(&loaded.raw), has_keyring);
+        let pending_restart = keys_needing_restart(self.initial_raw_config.differences(&loaded.raw), has_keyring);
         if !pending_restart.is_empty() {
             tracing::warn!("these keys have changed and need a restart of the agent: {}", pending_restart.join(", "));
         }

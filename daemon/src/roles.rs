@@ -10,11 +10,11 @@ use anyhow::Context as _;
 use nomadd_client::servers::ServerList;
 use nomadd_client::{Client, ClientConfig};
 use nomadd_config::{Config, Mode};
-use nomadd_gossip::hosts::ADDRESS_TAG;
+use nomadd_gossip::hosts::HOST_POOL_ADDRESS_TAG;
 use nomadd_gossip::{Gossip, Keyring, Timing};
 use nomadd_model::SharedStr;
 use nomadd_raft::{Bootstrap, Durability, Raft, RecoveryInfo};
-use nomadd_rpc::{Connection, Dial, InProcess, Network, RpcListener};
+use nomadd_rpc::{Connection, Dial, InProcessConnection, Network, RpcListener};
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_server::cluster::Cluster;
 use nomadd_server::{RpcService, Server};
@@ -94,7 +94,7 @@ impl ServerRole {
             None
         } else {
             let mut tags = component_config::gossip_tags(config, &id);
-            tags.extend(host_pool_address.map(|address| (ADDRESS_TAG.into(), address.to_string().into())));
+            tags.extend(host_pool_address.map(|address| (HOST_POOL_ADDRESS_TAG.into(), address.to_string().into())));
             Some(start_gossip(config, name, tags, dirs, keyring, runtime).await?)
         };
         if let Some(gossip) = &gossip {
@@ -163,7 +163,7 @@ fn supported_command_set() -> CommandSet {
 
 async fn listen(config: &Config) -> anyhow::Result<Vec<RpcListener>> {
     let mut listeners = Vec::new();
-    for address in &config.rpc {
+    for address in &config.rpc_addresses {
         match RpcListener::bind(*address).await {
             Ok(listener) => listeners.push(listener),
             // A development agent works without other agents.
@@ -189,7 +189,8 @@ async fn start_gossip(
     keyring: Option<Keyring>,
     runtime: &Runtime,
 ) -> anyhow::Result<Gossip> {
-    let bind = config.serf.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.serf)));
+    let bind =
+        config.serf_addresses.first().copied().unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], config.ports.serf)));
     let found = tokio::net::lookup_host(&config.advertise_serf)
         .await
         .with_context(|| format!("advertise.serf {:?} cannot be resolved", config.advertise_serf))?;
@@ -212,7 +213,7 @@ async fn start_gossip(
 #[derive(Debug)]
 struct LocalFirstDialer {
     address: String,
-    local: InProcess,
+    local: InProcessConnection,
     remote: Dialer,
 }
 
@@ -224,7 +225,7 @@ impl Dial for LocalFirstDialer {
 
 /// The server list of a client whose agent also runs a server.
 fn local_server_list(role: &ServerRole, config: &Config, network: &Network, runtime: &Runtime) -> ServerList {
-    let local = InProcess::new(Arc::new(role.rpc_service.clone()));
+    let local = InProcessConnection::new(Arc::new(role.rpc_service.clone()));
     let dial = LocalFirstDialer { address: config.advertise_rpc.clone(), local, remote: Dialer(network.clone()) };
     let servers = ServerList::start(Vec::new(), &config.region, Arc::new(dial), runtime.clone());
     servers.use_only_local(&config.advertise_rpc);
@@ -240,7 +241,7 @@ async fn failover_loop(servers: ServerList, server: Server) {
     let (mut last_healthy, mut failed_over) = (Instant::now(), false);
     loop {
         tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-        if server.catch_up().await.is_ok() {
+        if server.wait_for_read_index().await.is_ok() {
             last_healthy = Instant::now();
             if std::mem::take(&mut failed_over) {
                 tracing::info!("the local server is up to date again; the client has switched back to it");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nomadd_client::Client;
 use nomadd_config::Drain;
-use nomadd_http::{App, Method, request};
+use nomadd_http::{App, Method, call_own_api};
 use nomadd_model::NodeId;
 use nomadd_rpc::Connection;
 use serde_json::{Value, json};
@@ -81,14 +81,14 @@ async fn drain_and_wait(app: &App, node: NodeId, drain: Drain) -> Result<(), Str
         "DrainSpec": { "Deadline": nanoseconds, "IgnoreSystemJobs": drain.ignore_system_jobs },
         "Meta": { "message": "shutting down" },
     });
-    request(app, Method::PUT, &format!("{path}/drain"), &body).await?;
+    call_own_api(app, Method::PUT, &format!("{path}/drain"), &body).await?;
     loop {
-        match request(app, Method::GET, &path, &Value::Null).await {
+        match call_own_api(app, Method::GET, &path, &Value::Null).await {
             Ok(node) if node["DrainStrategy"].is_null() => return Ok(()),
             Ok(node) => {
                 let since = node["ModifyIndex"].as_u64().unwrap_or_default();
                 let path = format!("{path}?index={since}&wait={}s", QUERY_WAIT.as_secs());
-                let _changed = request(app, Method::GET, &path, &Value::Null).await;
+                let _changed = call_own_api(app, Method::GET, &path, &Value::Null).await;
             }
             Err(error) => {
                 tracing::warn!("waiting for the drain of this node: {error}");
@@ -101,7 +101,7 @@ async fn drain_and_wait(app: &App, node: NodeId, drain: Drain) -> Result<(), Str
 /// Waits until the drained allocations have stopped. A forced drain, or one at its deadline, completes before they do.
 async fn wait_for_allocations_to_stop(app: &App, node: NodeId) {
     loop {
-        match request(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
+        match call_own_api(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
             Ok(allocations) if !allocations.as_array().into_iter().flatten().any(is_pending_stop) => return,
             Ok(_) => {}
             Err(error) => tracing::warn!("waiting for the tasks of this node: {error}"),

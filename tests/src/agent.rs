@@ -40,7 +40,7 @@ pub struct Agent {
 }
 
 /// The path of a binary of this build.
-pub fn binary(name: &str) -> PathBuf {
+pub fn binary_path(name: &str) -> PathBuf {
     let mut directory = std::env::current_exe().expect("the test has a path");
     // target/release/deps/test-123 → target/release
     while directory.pop() {
@@ -133,7 +133,7 @@ impl Agent {
             serf_port,
             directory,
             network_namespace: None,
-            program: binary("nomadd"),
+            program: binary_path("nomadd"),
             arguments,
         }
     }

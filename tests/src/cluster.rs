@@ -29,7 +29,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default)]
 pub struct ExtraConfig {
     /// Inserted into the `server` block.
-    pub server: String,
+    pub server_block: String,
     /// Prepended to each server's file.
     pub server_preamble: String,
     /// Prepended to each client's file.
@@ -37,7 +37,7 @@ pub struct ExtraConfig {
 }
 
 /// Prepares a server with the given `bootstrap_expect`; `extra` goes into its `server` block.
-pub fn server(name: &str, bootstrap_expect: usize, extra: &str) -> Agent {
+pub fn prepare_server(name: &str, bootstrap_expect: usize, extra: &str) -> Agent {
     let host = unique_address();
     let text = format!(
         "name = \"{name}\"\nbind_addr = \"{host}\"\nserver {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {bootstrap_expect}\n{extra}}}\n"
@@ -46,7 +46,7 @@ pub fn server(name: &str, bootstrap_expect: usize, extra: &str) -> Agent {
 }
 
 /// Prepares a client named `name` that connects to the given servers.
-pub fn client(name: &str, servers: &[Agent]) -> Agent {
+pub fn prepare_client(name: &str, servers: &[Agent]) -> Agent {
     let host = unique_address();
     let addresses: Vec<String> = servers.iter().map(|server| format!("\"{}\"", server.rpc_address())).collect();
     let text = format!(
@@ -76,7 +76,7 @@ impl Cluster {
     /// Like [`Self::form`], with extra configuration.
     pub async fn form_with(servers: usize, clients: usize, extra: &ExtraConfig) -> Self {
         let mut agents: Vec<Agent> =
-            (1..=servers).map(|number| server(&format!("s{number}"), servers, &extra.server)).collect();
+            (1..=servers).map(|number| prepare_server(&format!("s{number}"), servers, &extra.server_block)).collect();
         let join_addresses: Vec<String> =
             agents.iter().map(|server| format!("\"{}\"", server.serf_address())).collect();
         for server in &mut agents {
@@ -93,7 +93,7 @@ impl Cluster {
         let mut cluster = Self { servers: agents, clients: Vec::new() };
         cluster.leader().await;
         for number in 1..=clients {
-            let mut client = client(&format!("c{number}"), &cluster.servers);
+            let mut client = prepare_client(&format!("c{number}"), &cluster.servers);
             let file = client.path().join("agent.hcl");
             let text = std::fs::read_to_string(&file).expect("the configuration is readable");
             std::fs::write(&file, extra.client_preamble.clone() + &text).expect("the configuration is written");

@@ -5,7 +5,7 @@ use std::process::{Child, ExitStatus, Stdio};
 
 use tokio::io::AsyncWriteExt as _;
 
-use crate::agent::binary;
+use crate::agent::binary_path;
 use crate::wait::wait_until;
 
 /// The exit code and output of a finished command.
@@ -65,7 +65,7 @@ pub async fn ctl(address: &str, arguments: &[&str], directory: &Path) -> Command
 
 /// Like [`ctl`], with text on standard input.
 pub async fn ctl_with_input(address: &str, arguments: &[&str], directory: &Path, input: &str) -> CommandOutput {
-    let mut command = tokio::process::Command::new(binary("nomadctl"));
+    let mut command = tokio::process::Command::new(binary_path("nomadctl"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("NOMAD_")) {
         command.env_remove(name);
     }
@@ -96,7 +96,7 @@ impl BackgroundCommand {
     pub(crate) fn start(address: &str, arguments: &[&str], directory: &Path, name: &str) -> Self {
         let stdout_path = directory.join(format!("{name}.out"));
         let file = |path: &Path| std::fs::File::create(path).expect("a file for its output");
-        let child = std::process::Command::new(binary("nomadctl"))
+        let child = std::process::Command::new(binary_path("nomadctl"))
             .args(arguments)
             .env("NOMAD_ADDR", address)
             .current_dir(directory)
@@ -161,7 +161,7 @@ pub fn parse_table(text: &str, header_prefix: &str) -> Vec<std::collections::BTr
 
 /// The value after `key = ` or `key: ` in a text.
 #[track_caller]
-pub fn parse_value(text: &str, key: &str) -> String {
+pub fn value_for_key(text: &str, key: &str) -> String {
     let found = text.lines().find_map(|line| {
         let rest = line.trim().strip_prefix(key)?.trim_start();
         rest.strip_prefix('=').or_else(|| rest.strip_prefix(':')).map(|value| value.trim().to_owned())

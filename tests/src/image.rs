@@ -56,11 +56,11 @@ impl Registry {
     /// Builds an image from busybox plus the files that `script` adds to its root, applies `config` (arguments of
     /// `umoci config`), pushes it as `NAME:TAG`, and returns its reference.
     pub fn push(&self, name: &str, script: &str, config: &[&str]) -> String {
-        self.push_as_docker(name, script, config, &Value::Null)
+        self.push_with_docker_extensions(name, script, config, &Value::Null)
     }
 
     /// Like [`Self::push`], with Docker's extensions to the OCI configuration, such as `{"Healthcheck": …}`.
-    pub fn push_as_docker(&self, name: &str, script: &str, config: &[&str], extensions: &Value) -> String {
+    pub fn push_with_docker_extensions(&self, name: &str, script: &str, config: &[&str], extensions: &Value) -> String {
         let layout = self.build_layout(name, script, config);
         if let Value::Object(extensions) = extensions {
             extend_config(&layout, extensions);

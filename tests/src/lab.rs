@@ -94,7 +94,7 @@ impl Lab {
         self.directory.path().file_name().expect("the directory has a name").to_string_lossy().into_owned()
     }
     /// Disconnects or reconnects a host at the bridge; its own interface keeps its address.
-    pub fn set_link(&self, host: &Host, up: bool) {
+    pub fn set_link_up(&self, host: &Host, up: bool) {
         if !up {
             self.disconnected.lock().expect("the lock is not poisoned").insert(host.name().to_owned());
         }

@@ -44,11 +44,11 @@ pub struct Counts {
     /// Allocations that were stopped.
     pub stopped: AtomicU64,
     /// Status update batches that servers have acknowledged.
-    pub batches: AtomicU64,
+    pub update_batches: AtomicU64,
     /// Messages that servers have pushed.
-    pub messages: AtomicU64,
+    pub pushed_messages: AtomicU64,
     /// The total size of the pushed messages.
-    pub bytes: AtomicU64,
+    pub pushed_bytes: AtomicU64,
     /// Calls and streams that failed and were retried.
     pub failures: AtomicU64,
 }
@@ -62,8 +62,8 @@ impl Counts {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         serde_json::json!({
             "registered": load(&self.registered), "subscribed": load(&self.subscribed), "assigned": load(&self.assigned),
-            "running": load(&self.running), "stopped": load(&self.stopped), "batches": load(&self.batches),
-            "messages": load(&self.messages), "bytes": load(&self.bytes), "failures": load(&self.failures),
+            "running": load(&self.running), "stopped": load(&self.stopped), "batches": load(&self.update_batches),
+            "messages": load(&self.pushed_messages), "bytes": load(&self.pushed_bytes), "failures": load(&self.failures),
         })
         .to_string()
     }

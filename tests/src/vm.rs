@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 
 use nomadd_api::Client;
 
-use crate::agent::binary;
+use crate::agent::binary_path;
 
 pub use debian::debian_vm_config;
 pub use disk::{Disk, PowerCut, SECTOR_SIZE, splitmix64};
@@ -29,7 +29,7 @@ const CONSOLE_TAIL_LINES: usize = 60;
 ///
 /// # Panics
 /// In CI, if they cannot.
-pub fn is_available() -> bool {
+pub fn can_run_vms() -> bool {
     let found = std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).any(|directory| directory.join(QEMU).is_file()));
     assert!(found || std::env::var("CI").is_err(), "{QEMU} is missing; run make deps");
@@ -50,7 +50,7 @@ impl Kernel {
     /// When neither succeeds.
     pub fn find() -> Self {
         // target/release/nomadd → target/kernel
-        let directory = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("kernel");
+        let directory = binary_path("nomadd").ancestors().nth(2).expect("a directory of binaries").join("kernel");
         if !directory.exists() {
             let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-kernel");
             let fetched = Command::new(script).arg(&directory).status().expect("the packaging script runs");

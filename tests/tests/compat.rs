@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use nomadd_tests::cluster::ExtraConfig;
-use nomadd_tests::ctl::{ctl, parse_value};
+use nomadd_tests::ctl::{ctl, value_for_key};
 use nomadd_tests::{Agent, Cluster};
 
 /// The oldest Go that the client builds with.
@@ -21,7 +21,7 @@ fn go_version() -> Option<(u32, u32)> {
 }
 
 /// Runs the selected Go tests, or reports a skip without a suitable Go. `log` is printed when they fail.
-async fn run_go_tests(selection: [&str; 2], variables: &[(&str, String)], log: impl Fn() -> String) {
+async fn run_go_tests(filter_flags: [&str; 2], variables: &[(&str, String)], log: impl Fn() -> String) {
     match go_version() {
         Some(found) if found >= MIN_GO_VERSION => {}
         found => {
@@ -46,7 +46,7 @@ async fn run_go_tests(selection: [&str; 2], variables: &[(&str, String)], log: i
     }
     let output = command
         .args(["test", "-count=1", "-timeout=1h", "-mod=readonly"])
-        .args(selection)
+        .args(filter_flags)
         .arg("./...")
         .current_dir(directory)
         .envs(variables.iter().map(|(name, value)| (name, value)))
@@ -70,7 +70,7 @@ async fn go_client_works_with_a_cluster() {
     let key =
         ctl("http://127.0.0.1:1", &["operator", "gossip", "keyring", "generate"], Path::new("/")).await.expect_ok();
     let extra = ExtraConfig {
-        server: format!("  encrypt = \"{}\"\n", key.trim()),
+        server_block: format!("  encrypt = \"{}\"\n", key.trim()),
         server_preamble: "enable_debug = true\n".to_owned(),
         client_preamble: "enable_debug = true\n".to_owned(),
     };
@@ -92,7 +92,7 @@ const ACL_CONFIG: &str = "acl {\n  enabled = true\n}\n";
 #[tokio::test(flavor = "multi_thread")]
 async fn go_client_manages_acls_variables_and_identities() {
     let agent = Agent::start(&["-dev"], ACL_CONFIG).await;
-    let token = parse_value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
+    let token = value_for_key(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
     run_go_tests(["-run", "^TestACL"], &[("NOMAD_ADDR", agent.address()), ("NOMAD_TOKEN", token)], || agent.log())
         .await;
 }

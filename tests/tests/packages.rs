@@ -15,7 +15,7 @@ mod packages {
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use nomadd_tests::agent::binary;
+use nomadd_tests::agent::binary_path;
 
 /// The root of the repository.
 fn repo_root() -> PathBuf {
@@ -52,7 +52,7 @@ fn is_root() -> bool {
 
 /// Builds a package of this build's binaries in a directory.
 fn build_package(package_format: &str, version: &str, directory: &Path) -> PathBuf {
-    let binaries = binary("nomadd-executor");
+    let binaries = binary_path("nomadd-executor");
     let text = run_ok(
         Command::new(repo_root().join("packaging/make-packages"))
             .args([package_format.as_ref(), binaries.parent().unwrap().as_os_str(), directory.as_os_str()])

@@ -39,29 +39,29 @@ fn env_number(name: &str, default: u64) -> u64 {
 async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut_number: u64, timing: CutTiming) {
     let seed = splitmix64(seed ^ splitmix64(cut_number));
     let writes = WRITES_PER_CUT.start + seed % (WRITES_PER_CUT.end - WRITES_PER_CUT.start);
-    let workers = ledger.spawn_writers(&server.api());
+    let writers = ledger.spawn_writers(&server.api());
     ledger.wait_for_acks(writes, || server.console_tail()).await;
     ledger.expect_failures();
-    let log_summary = server.raft_log_summary();
+    let raft_log_summary = server.raft_log_summary();
     let cut_result = server.cut_power(timing, seed).await;
-    for worker in workers {
-        worker.await.unwrap();
+    for writer in writers {
+        writer.await.unwrap();
     }
     println!(
         "cut {cut_number}: {} acknowledged in total, {} in flight, {} flushes; not flushed: {} sectors kept, {} lost; log \
          at boot: {}",
-        ledger.acknowledged(),
-        ledger.in_flight(),
+        ledger.acknowledged_count(),
+        ledger.in_flight_count(),
         server.flushes(),
         cut_result.survived,
         cut_result.lost,
-        log_summary,
+        raft_log_summary,
     );
 }
 
 #[tokio::test]
 async fn acknowledged_writes_survive_power_cuts() {
-    if !vm::is_available() {
+    if !vm::can_run_vms() {
         return;
     }
     let (cuts, seed) = (env_number("POWER_CUTS", DEFAULT_CUTS), env_number("SEED", 1));
@@ -73,15 +73,15 @@ async fn acknowledged_writes_survive_power_cuts() {
         write_and_cut(&mut server, &ledger, seed, cut, timing).await;
         let booted = server.boot().await;
         booted.unwrap_or_else(|console| panic!("the server did not start after cut {cut} (seed {seed}): {console}"));
-        let lost = ledger.verify(&server.content().await);
+        let lost = ledger.verify(&server.stored_objects().await);
         assert!(lost.is_empty(), "after cut {cut} (seed {seed}): {lost:#?}\n{}", server.console_tail());
     }
-    println!("{cuts} power cuts: all {} acknowledged writes survived", ledger.acknowledged());
+    println!("{cuts} power cuts: all {} acknowledged writes survived", ledger.acknowledged_count());
 }
 
 #[tokio::test]
 async fn power_cuts_lose_acknowledged_writes_without_fdatasync() {
-    if !vm::is_available() {
+    if !vm::can_run_vms() {
         return;
     }
     let seed = env_number("SEED", 1);
@@ -93,16 +93,16 @@ async fn power_cuts_lose_acknowledged_writes_without_fdatasync() {
         write_and_cut(&mut server, &ledger, seed, cut, CutTiming::Immediate).await;
         // A server that does not start because its files are corrupt counts as having lost writes.
         let lost = match server.boot().await {
-            Ok(()) => ledger.verify(&server.content().await),
+            Ok(()) => ledger.verify(&server.stored_objects().await),
             Err(console) => vec![console],
         };
         if let Some(first) = lost.first() {
-            println!("without fdatasync cut {cut} lost {} of {}: {first}", lost.len(), ledger.acknowledged());
+            println!("without fdatasync cut {cut} lost {} of {}: {first}", lost.len(), ledger.acknowledged_count());
             return;
         }
     }
     panic!(
         "{MAX_CUTS_WITHOUT_SYNC} power cuts lost none of {} writes: this test cannot detect a loss",
-        ledger.acknowledged()
+        ledger.acknowledged_count()
     );
 }

@@ -14,19 +14,19 @@ mod scenario {
     pub mod cli_jobs;
     pub mod cluster;
     pub mod config_files;
-    pub mod consoles;
     pub mod consul;
-    pub mod container_keys;
+    pub mod container_config_keys;
     pub mod containers;
     pub mod csi;
     pub mod debug;
     pub mod dependencies;
     pub mod discovery;
     pub mod dispatch;
+    pub mod driver_config_keys;
     pub mod driver_edge_cases;
-    pub mod driver_keys;
     pub mod elasticsearch;
     pub mod events;
+    pub mod exec_driver;
     pub mod failing;
     pub mod first_session;
     pub mod gossip;
@@ -36,7 +36,6 @@ mod scenario {
     pub mod hostile_containers;
     pub mod https;
     pub mod identity;
-    pub mod isolated;
     pub mod job_settings;
     pub mod jobs;
     pub mod launcher;
@@ -69,4 +68,5 @@ mod scenario {
     pub mod variables;
     pub mod vault;
     pub mod volumes;
+    pub mod web_consoles;
 }

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::CommandResult;
-use crate::output::Output;
+use crate::output::OutputFlags;
 
 /// The `acl` subcommands.
 #[derive(Debug, Subcommand)]
@@ -52,8 +52,12 @@ impl Acl {
 }
 
 /// Prints an object in the requested output format, or by default with `format_text`.
-fn print_object<T: Serialize>(object: &T, output: &Output, format_text: impl FnOnce(&T) -> String) -> CommandResult {
-    if !output.print(object)? {
+fn print_object<T: Serialize>(
+    object: &T,
+    output: &OutputFlags,
+    format_text: impl FnOnce(&T) -> String,
+) -> CommandResult {
+    if !output.print_if_formatted(object)? {
         println!("{}", format_text(object));
     }
     Ok(0)

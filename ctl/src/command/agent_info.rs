@@ -6,18 +6,18 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 
 /// Arguments of `agent-info`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("querying agent info", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying agent info", &error);
     let value = context.client.call::<Value>(Request::get("/v1/agent/self")).await.map_err(to_failure)?.value;
     // These keys are lower case only in the JSON. Templates use the Go field names.
     let value = match args.output.template {

@@ -60,7 +60,7 @@ pub async fn node(
 /// Returns the ID of the agent's own node.
 pub async fn local_node_id(context: &Context) -> Result<String, Failure> {
     let result = context.client.call::<serde_json::Value>(Request::get("/v1/agent/self")).await;
-    let response = result.map_err(|error| Failure::request("querying agent info", &error))?.value;
+    let response = result.map_err(|error| Failure::from_api_error("querying agent info", &error))?.value;
     match response["stats"]["client"]["node_id"].as_str() {
         Some(id) if !id.is_empty() => Ok(id.to_owned()),
         _ => Err(Failure::new("Nomad not running in client mode")),
@@ -146,7 +146,8 @@ async fn list_by_prefix<T: DeserializeOwned>(
         return Err(Failure::new("Identifier must contain at least two characters."));
     }
     let request = Request::get(path).query("prefix", even_length_prefix(prefix));
-    let response = client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::request(action, &error))?;
+    let response =
+        client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::from_api_error(action, &error))?;
     let lowercase_prefix = prefix.to_lowercase();
     Ok(response
         .value

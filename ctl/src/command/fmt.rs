@@ -85,8 +85,8 @@ fn display_path(path: &Path) -> String {
 fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
     let is_stdin = path.as_os_str() == "-";
     let name = if is_stdin { "<stdin>".to_owned() } else { display_path(path) };
-    let text =
-        input::read_text(path, nomadd_jobspec::SIZE_LIMIT).map_err(|error| format!("Error reading {name}: {error}"))?;
+    let text = input::read_text(path, nomadd_jobspec::MAX_FILE_BYTES)
+        .map_err(|error| format!("Error reading {name}: {error}"))?;
     if text.trim_start().starts_with('{') {
         return Err(format!("Error formatting {name}: this is JSON, and only HCL is formatted"));
     }

@@ -1,7 +1,7 @@
 //! The `kv` command group: the key-value store, with the commands and the export format of Consul.
 
 mod get;
-mod transfer;
+mod import_export;
 mod write;
 
 use clap::Subcommand;
@@ -13,15 +13,15 @@ use crate::failure::CommandResult;
 #[derive(Debug, Subcommand)]
 pub enum Kv {
     /// Delete a key, or all keys with a prefix
-    Delete(write::Delete),
+    Delete(write::DeleteArgs),
     /// Print keys and values as JSON
-    Export(transfer::Export),
+    Export(import_export::Export),
     /// Print a value, or list keys
     Get(get::Args),
     /// Import keys from a nomadctl or Consul export
-    Import(transfer::Import),
+    Import(import_export::Import),
     /// Set the value of a key
-    Put(write::Put),
+    Put(write::PutArgs),
 }
 
 impl Kv {
@@ -29,9 +29,9 @@ impl Kv {
     pub async fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::Delete(args) => write::delete(args, context).await,
-            Self::Export(args) => transfer::export(args, context).await,
+            Self::Export(args) => import_export::export(args, context).await,
             Self::Get(args) => get::run(args, context).await,
-            Self::Import(args) => transfer::import(args, context).await,
+            Self::Import(args) => import_export::import(args, context).await,
             Self::Put(args) => write::put(args, context).await,
         }
     }

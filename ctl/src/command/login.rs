@@ -13,7 +13,7 @@ use super::acl::token;
 use super::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, program_name};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::text::printable;
 use crate::{browser, input};
 
@@ -30,7 +30,7 @@ pub struct Args {
     #[arg(long, value_name = "HOST:PORT", default_value = "localhost:4649")]
     oidc_callback_addr: String,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.

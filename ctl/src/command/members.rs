@@ -6,7 +6,7 @@ use nomadd_model::Host;
 use super::job::requests;
 use crate::context::Context;
 use crate::failure::CommandResult;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 use crate::text::{IdLength, or_none};
 
@@ -23,7 +23,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -34,7 +34,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     hosts.retain(|host| args.role.as_ref().is_none_or(|role| host.role.split('+').any(|host_role| host_role == role)));
     hosts.retain(|host| args.status.as_ref().is_none_or(|status| host.status == *status));
     hosts.sort_by(|a, b| (a.role == "client", &a.name).cmp(&(b.role == "client", &b.name)));
-    if args.output.print(&hosts)? {
+    if args.output.print_if_formatted(&hosts)? {
         return Ok(0);
     }
     let mut table = Table::new(&["Name", "Address", "Role", "Status", "Datacenter", "Version", "ID"]);

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
@@ -37,14 +37,14 @@ pub struct ShowArgs {
     #[arg(value_name = "NAMESPACE")]
     name: Vec<String>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Arguments of `namespace list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 impl Namespace {
@@ -78,7 +78,7 @@ async fn list(args: List, context: &Context) -> CommandResult {
 }
 
 /// Shows one namespace. The top-level `status` command uses this too.
-pub async fn show_status(prefix: &str, output: Output, context: &Context) -> CommandResult {
+pub async fn show_status(prefix: &str, output: OutputFlags, context: &Context) -> CommandResult {
     let value = find_by_prefix(prefix, context).await?;
     if let Some(text) = output.render(&value)? {
         print!("{text}");
@@ -91,18 +91,20 @@ pub async fn show_status(prefix: &str, output: Output, context: &Context) -> Com
 async fn inspect(args: ShowArgs, context: &Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.name, "<namespace>", "namespace inspect")?;
     let value = find_by_prefix(prefix, context).await?;
-    let output = if args.output.is_machine_readable() { args.output } else { Output { json: true, ..args.output } };
+    let output =
+        if args.output.is_machine_readable() { args.output } else { OutputFlags { json: true, ..args.output } };
     print!("{}", output.render(&value)?.unwrap_or_default());
     Ok(0)
 }
 
 fn decode<T: serde::de::DeserializeOwned>(value: Value) -> Result<T, Failure> {
-    serde_json::from_value(value).map_err(|error| Failure::request("retrieving namespaces", &ApiError::Decode(error)))
+    serde_json::from_value(value)
+        .map_err(|error| Failure::from_api_error("retrieving namespaces", &ApiError::Decode(error)))
 }
 
 async fn list_by_prefix(context: &Context, prefix: &str) -> Result<Value, Failure> {
     let response = context.client.call::<Value>(Request::get("/v1/namespaces").query("prefix", prefix)).await;
-    Ok(response.map_err(|error| Failure::request("retrieving namespaces", &error))?.value)
+    Ok(response.map_err(|error| Failure::from_api_error("retrieving namespaces", &error))?.value)
 }
 
 /// Resolves a prefix to one namespace. An exact name takes precedence.

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::allocations;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::{self, IdLength, or_none};
@@ -35,7 +35,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 impl Plugin {
@@ -47,7 +47,7 @@ impl Plugin {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(id: &str, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     status(Args { id: vec![id.to_owned()], verbose, output, ..Args::default() }, context).await
 }
 
@@ -64,20 +64,20 @@ pub async fn resolve(prefix: &str, context: &Context) -> Result<CSIPluginListStu
 }
 
 fn to_failure(error: ApiError) -> Failure {
-    Failure::request("querying CSI plugins", &error)
+    Failure::from_api_error("querying CSI plugins", &error)
 }
 
 async fn status(args: Args, context: &Context) -> CommandResult {
     let Some(prefix) = arguments::at_most_one(&args.id, "<plugin>", "plugin status")? else {
         let plugins = context.client.csi_plugins().await.map_err(to_failure)?;
-        if !args.output.print(&plugins)? {
+        if !args.output.print_if_formatted(&plugins)? {
             println!("{}", context.bold("Container Storage Interface"));
             if plugins.is_empty() { eprintln!("No CSI plugins") } else { println!("{}", format_table(&plugins)) }
         }
         return Ok(0);
     };
     let plugin = context.client.csi_plugin(&resolve(prefix, context).await?.id).await.map_err(to_failure)?;
-    if !args.output.print(&plugin)? {
+    if !args.output.print_if_formatted(&plugin)? {
         println!("{}", format_details(&plugin, &args, context));
     }
     Ok(0)

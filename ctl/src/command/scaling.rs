@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::find;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::IdLength;
 
@@ -40,7 +40,7 @@ pub struct Info {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Arguments of `scaling policy list`.
@@ -56,7 +56,7 @@ pub struct List {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 impl Scaling {
@@ -70,7 +70,7 @@ impl Scaling {
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("listing scaling policies", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("listing scaling policies", &error);
     let request = Request::get("/v1/scaling/policies").query("job", &args.job).query("type", &args.kind);
     let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {
@@ -97,7 +97,7 @@ async fn info(args: Info, context: &Context) -> CommandResult {
     };
     let id_length = IdLength::from_verbose(args.verbose);
     let found = find::scaling_policy(context, prefix, id_length).await?;
-    let to_failure = |error: ApiError| Failure::request("querying scaling policy", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying scaling policy", &error);
     let request = Request::get(format!("/v1/scaling/policy/{}", found.id));
     let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {
@@ -118,7 +118,7 @@ fn format_policy(policy: &ScalingPolicy, id_length: IdLength) -> Result<String, 
         .with("Max", policy.max);
     let rules = match policy.policy.is_empty() {
         true => None,
-        false => Output { json: true, ..Output::default() }.render(&Value::Object(policy.policy.clone()))?,
+        false => OutputFlags { json: true, ..OutputFlags::default() }.render(&Value::Object(policy.policy.clone()))?,
     };
     Ok(format!("{}\n\nPolicy:\n{}", block.render(), rules.as_deref().unwrap_or("<empty>").trim_end()))
 }

@@ -46,7 +46,7 @@ async fn delete(args: Delete, context: &Context) -> CommandResult {
         ));
     };
     let result = context.client.delete_service(name, id).await;
-    result.map_err(|error| Failure::request("deleting service registration", &error))?;
+    result.map_err(|error| Failure::from_api_error("deleting service registration", &error))?;
     println!("Successfully deleted service registration");
     Ok(0)
 }

@@ -6,7 +6,7 @@ use nomadd_model::{SearchRequest, SearchResponse};
 use super::{alloc, arguments, deployment, eval, job, namespace, node, plugin, volume};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::text::IdLength;
 
 /// Arguments of `status`.
@@ -18,7 +18,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// The object kinds that `/v1/search` covers (its "contexts"), with their headings in the output.
@@ -60,7 +60,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 
 /// Searches all object kinds for an ID prefix.
 pub async fn search(id: &str, context: &Context) -> Result<SearchResponse, Failure> {
-    let to_failure = |error: ApiError| Failure::request(&format!("querying search with id: {id:?}"), &error);
+    let to_failure = |error: ApiError| Failure::from_api_error(&format!("querying search with id: {id:?}"), &error);
     let body = SearchRequest { context: "all".to_owned(), prefix: id.to_owned(), ..SearchRequest::default() };
     let request = Request::put("/v1/search").json(&body).map_err(to_failure)?;
     Ok(context.client.call::<SearchResponse>(request).await.map_err(to_failure)?.value)

@@ -32,7 +32,7 @@ impl System {
                 ("/v1/system/reconcile/summaries", "running system summary reconciliation")
             }
         };
-        context.client.bytes(Request::put(path)).await.map_err(|error| Failure::request(action, &error))?;
+        context.client.bytes(Request::put(path)).await.map_err(|error| Failure::from_api_error(action, &error))?;
         Ok(0)
     }
 }

@@ -74,6 +74,6 @@ async fn page_path(id: &str, context: &Context) -> Result<String, Failure> {
         ("allocs", _) => format!("/allocations/{id}"),
         ("nodes", _) => format!("/clients/{id}"),
         (_, "default" | "*") => format!("/jobs/{}", encode_path_segment(id)),
-        (_, namespace) => hint::job_page(id, namespace),
+        (_, namespace) => hint::job_ui_path(id, namespace),
     })
 }

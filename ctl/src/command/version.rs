@@ -4,13 +4,13 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::CommandResult;
-use crate::output::Output;
+use crate::output::OutputFlags;
 
 /// Arguments of `version`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.

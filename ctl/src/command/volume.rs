@@ -22,7 +22,7 @@ pub enum Volume {
     #[command(subcommand)]
     Claim(claim::Claim),
     /// Create or expand a volume from a specification
-    Create(create::Create),
+    Create(create::CreateArgs),
     /// Delete a volume and its data
     Delete(delete::Delete),
     /// Remove a CSI volume from the cluster and keep its data
@@ -32,7 +32,7 @@ pub enum Volume {
     /// Write an example volume specification
     Init(init::Args),
     /// Register an existing volume from a specification
-    Register(create::Register),
+    Register(create::RegisterArgs),
     /// Create, list and delete snapshots of CSI volumes
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
@@ -76,7 +76,7 @@ fn parse_key_values(flag: &str, pairs: &[String]) -> Result<SecretMap, Failure> 
 }
 
 /// Parses `-secret` for a request that carries secrets in a header, where commas separate them.
-fn header_secrets(pairs: &[String]) -> Result<SecretMap, Failure> {
+fn parse_header_secrets(pairs: &[String]) -> Result<SecretMap, Failure> {
     if pairs.iter().any(|pair| pair.contains(|c: char| c == ',' || c.is_control())) {
         return Err(Failure::new("A -secret of this command cannot contain a comma or a control character"));
     }

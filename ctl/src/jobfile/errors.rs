@@ -12,7 +12,7 @@ use crate::failure::Failure;
 impl JobFile {
     /// Formats a failed request for this job, with source locations.
     pub fn submit_failure(&self, action: &str, error: &ApiError) -> Failure {
-        let Failure { code, message } = Failure::request(action, error);
+        let Failure { code, message } = Failure::from_api_error(action, error);
         let locations =
             if let ApiError::Status { body, .. } = error { self.error_locations(body) } else { String::new() };
         Failure { code, message: message + &locations }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use nomadd_jobspec::{FileError, Files};
+use nomadd_jobspec::{FileAccess, FileError};
 
 /// The maximum number of files in a listing.
 const MAX_FILES: usize = 100_000;
@@ -18,9 +18,9 @@ impl LocalFiles {
     }
 }
 
-impl Files for LocalFiles {
+impl FileAccess for LocalFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
-        nomadd_fs::read_bytes(self.0.join(path), nomadd_jobspec::VALUE_LIMIT)
+        nomadd_fs::read_bytes(self.0.join(path), nomadd_jobspec::MAX_VALUE_BYTES)
             .map_err(|error| to_file_error(error.into()))
     }
     fn exists(&self, path: &str) -> Result<bool, FileError> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use nomadd_api::{Address, Client, Request};
-use nomadd_jobspec::SIZE_LIMIT;
+use nomadd_jobspec::MAX_FILE_BYTES;
 
 use crate::failure::format_error_chain;
 
@@ -54,9 +54,9 @@ async fn fetch_with_redirects(mut address: String) -> Result<String, String> {
         if !status.is_success() {
             return Err(format!("the server responded with {status}"));
         }
-        let body = Limited::new(response.into_body(), SIZE_LIMIT).collect().await.map_err(|error| {
+        let body = Limited::new(response.into_body(), MAX_FILE_BYTES).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                format!("it is larger than the limit of {} MiB", SIZE_LIMIT >> 20)
+                format!("it is larger than the limit of {} MiB", MAX_FILE_BYTES >> 20)
             } else {
                 format!("the connection was interrupted: {error}")
             }

@@ -62,7 +62,7 @@ async fn find_rollback(context: &Context, failed: &Deployment) -> Result<Option<
     let announced = failed.status_description.contains("- rolling back");
     let deadline = Instant::now() + if announced { ANNOUNCED_ROLLBACK_TIMEOUT } else { ROLLBACK_TIMEOUT };
     let request = Request::get(format!("/v1/job/{}/deployment", nomadd_api::encode_path_segment(&failed.job_id)));
-    let read_failure = |error: &ApiError| Failure::request("reading deployment", error);
+    let read_failure = |error: &ApiError| Failure::from_api_error("reading deployment", error);
     while Instant::now() < deadline {
         tokio::time::sleep(FRAME_INTERVAL).await;
         let newest = retry::call::<Option<Deployment>>(context, request.clone(), read_failure).await?.value;
@@ -99,7 +99,7 @@ async fn watch_one(context: &Context, id: &str, id_length: IdLength, indent: &st
         let (current, response_index) = require_deployment(id, response)?;
         let changed = newest.as_ref().is_none_or(|newest| newest.modify_index != current.modify_index);
         if changed {
-            let mut block = deployment::with_timestamp(&current, id_length, context, text::now());
+            let mut block = deployment::format_with_timestamp(&current, id_length, context, text::now());
             if id_length == IdLength::Full {
                 let table = allocation_table(context, id).await?;
                 block.push_str(&format!("\n\n{}\n{table}", context.bold("Allocations")));
@@ -151,7 +151,7 @@ fn deployment_request(id: &str, index: u64) -> Request {
 }
 
 fn fetch_failure(error: &ApiError) -> Failure {
-    Failure::request("fetching deployment", error)
+    Failure::from_api_error("fetching deployment", error)
 }
 
 /// Returns the deployment and the index of a response.
@@ -163,7 +163,7 @@ fn require_deployment(id: &str, response: ApiResponse<Option<Deployment>>) -> Re
 
 async fn allocation_table(context: &Context, id: &str) -> Result<String, Failure> {
     let request = Request::get(format!("/v1/deployment/allocations/{}", nomadd_api::encode_path_segment(id)));
-    let to_failure = |error: &ApiError| Failure::request("fetching allocations", error);
+    let to_failure = |error: &ApiError| Failure::from_api_error("fetching allocations", error);
     let stubs = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
     let mut stubs = stubs.value.unwrap_or_default();
     allocations::sort_newest_first(&mut stubs);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::FillOmittedFn;
 
 /// Fields that hold a map whose keys are data, not field names.
-const MAPS: &[&str] = &[
+const MAP_FIELDS: &[&str] = &[
     "Attributes",
     "CSIControllerPlugins",
     "CSINodePlugins",
@@ -64,7 +64,7 @@ const MAPS: &[&str] = &[
 ];
 
 /// Fields that have no schema at any depth.
-const FREE_FORM: &[&str] = &["Config", "Policy", "Stats"];
+const FREE_FORM_FIELDS: &[&str] = &["Config", "Policy", "Stats"];
 
 /// For each type that omits empty fields from its JSON, the function that adds them back.
 const WITH_OMITTED_FIELDS: &[FillOmittedFn] = &[
@@ -96,7 +96,7 @@ const WITH_OMITTED_FIELDS: &[FillOmittedFn] = &[
 ];
 
 /// Adds `key` as null to every object that may lack it. Returns whether anything was added.
-pub fn add_optional(data: &mut Value, key: &str) -> bool {
+pub fn add_key_where_optional(data: &mut Value, key: &str) -> bool {
     let mut omitted = Map::new();
     WITH_OMITTED_FIELDS.iter().for_each(|fill| fill(&mut omitted));
     add_where_optional(data, key, if omitted.contains_key(key) { OptionalIn::Subtree } else { OptionalIn::Nowhere })
@@ -118,8 +118,8 @@ fn add_where_optional(data: &mut Value, key: &str, optional_in: OptionalIn) -> b
         Value::Object(fields) => {
             for (name, field) in fields.iter_mut() {
                 let optional_in = match name.as_str() {
-                    name if inherited == OptionalIn::Subtree || FREE_FORM.contains(&name) => OptionalIn::Subtree,
-                    name if MAPS.contains(&name) => OptionalIn::Object,
+                    name if inherited == OptionalIn::Subtree || FREE_FORM_FIELDS.contains(&name) => OptionalIn::Subtree,
+                    name if MAP_FIELDS.contains(&name) => OptionalIn::Object,
                     _ => OptionalIn::Nowhere,
                 };
                 added |= add_where_optional(field, key, optional_in);

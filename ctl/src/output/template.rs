@@ -33,7 +33,7 @@ fn check_fields(template: &str, response: &serde_json::Value) -> Result<(), Temp
     let strict = parse(template, MissingKey::Error)?;
     let mut data = response.clone();
     while let Err(TemplateError::MissingKey { key }) = strict.execute_to_string(&to_template_value(&data)) {
-        if !fields::add_optional(&mut data, &key) {
+        if !fields::add_key_where_optional(&mut data, &key) {
             return Err(TemplateError::Exec(format!("can't evaluate field {key}; -json shows the fields")));
         }
     }

@@ -76,7 +76,7 @@ pub fn table(deployments: &[Deployment], id_length: IdLength) -> String {
 }
 
 /// Formats a deployment below a timestamp, for commands that follow its progress.
-pub fn with_timestamp(deployment: &Deployment, id_length: IdLength, context: &Context, now: Time) -> String {
+pub fn format_with_timestamp(deployment: &Deployment, id_length: IdLength, context: &Context, now: Time) -> String {
     format!("{}\n{}", text::local_time(now), details(deployment, id_length, context))
 }
 

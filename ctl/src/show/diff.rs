@@ -69,7 +69,7 @@ impl DiffFormatter<'_> {
             "Edited" => ("93", "+/-"),
             _ => return String::new(),
         };
-        format!("{} ", self.context.paint(style, sign))
+        format!("{} ", self.context.with_ansi_style(style, sign))
     }
 
     fn write_group(&self, out: &mut String, group: &TaskGroupDiff, padding: usize) {
@@ -88,7 +88,7 @@ impl DiffFormatter<'_> {
                     "canary" => "93",
                     _ => "0",
                 };
-                self.context.paint(style, &format!("{count} {kind}"))
+                self.context.with_ansi_style(style, &format!("{count} {kind}"))
             })
             .collect();
         if !updates.is_empty() {
@@ -132,10 +132,10 @@ impl DiffFormatter<'_> {
             return String::new();
         }
         let painted = annotations.iter().map(|annotation| match annotation.as_str() {
-            "forces create" => self.context.paint("32", annotation),
-            "forces destroy" => self.context.paint("31", annotation),
-            "forces in-place update" => self.context.paint("36", annotation),
-            "forces create/destroy update" => self.context.paint("33", annotation),
+            "forces create" => self.context.with_ansi_style("32", annotation),
+            "forces destroy" => self.context.with_ansi_style("31", annotation),
+            "forces in-place update" => self.context.with_ansi_style("36", annotation),
+            "forces create/destroy update" => self.context.with_ansi_style("33", annotation),
             _ => annotation.clone(),
         });
         format!(" ({})", painted.collect::<Vec<_>>().join(", "))
@@ -154,9 +154,9 @@ impl DiffFormatter<'_> {
             let padding = spaces(widths.marker - marker_width(&field.kind));
             let name_padding = spaces(widths.name - printable(&field.name).len());
             let values = match field.kind.as_str() {
-                "Deleted" => format!("{:?}", Quoted(&field.old)),
-                "Edited" => format!("{:?} => {:?}", Quoted(&field.old), Quoted(&field.new)),
-                _ => format!("{:?}", Quoted(&field.new)),
+                "Deleted" => format!("{:?}", GoQuoted(&field.old)),
+                "Edited" => format!("{:?} => {:?}", GoQuoted(&field.old), GoQuoted(&field.new)),
+                _ => format!("{:?}", GoQuoted(&field.new)),
             };
             let marker = self.marker(&field.kind);
             let annotations = self.annotations(&field.annotations);
@@ -178,9 +178,9 @@ impl DiffFormatter<'_> {
 }
 
 /// A string that is formatted in quotes with Go's escapes.
-struct Quoted<'a>(&'a str);
+struct GoQuoted<'a>(&'a str);
 
-impl std::fmt::Debug for Quoted<'_> {
+impl std::fmt::Debug for GoQuoted<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("\"")?;
         for c in self.0.chars() {

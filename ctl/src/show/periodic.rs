@@ -9,7 +9,7 @@ pub fn next_launch(periodic: &PeriodicConfig, now: Time) -> String {
     if !periodic.enabled {
         return "none (periodic launches are disabled)".to_owned();
     }
-    match nomadd_cron::time_zone(periodic).and_then(|zone| Ok((zone, nomadd_cron::next_time(periodic, now)?))) {
+    match nomadd_cron::time_zone(periodic).and_then(|zone| Ok((zone, nomadd_cron::next_launch_time(periodic, now)?))) {
         Ok((zone, Some(next))) => {
             // A launch is at a whole second, so rounding up never shows "0s".
             let wait = nomadd_model::Duration(next.since(now).0.saturating_add(999_999_999));

@@ -7,10 +7,10 @@ use nomadd_model::string_enum;
 
 string_enum! {
     /// The access level that a rule grants. Each level includes those before it.
-    pub enum Level { #[default] List = "list", Read = "read", Write = "write" }
+    pub enum AccessLevel { #[default] List = "list", Read = "read", Write = "write" }
 
     /// A capability of a `namespace` rule.
-    pub enum Capability {
+    pub enum NamespaceCapability {
         #[default] ListJobs = "list-jobs",
         ParseJob = "parse-job",
         ReadJob = "read-job",
@@ -93,12 +93,12 @@ pub(crate) trait CapabilityKind: Copy + Ord + Display + FromStr + 'static {
     }
 }
 
-impl CapabilityKind for Capability {
+impl CapabilityKind for NamespaceCapability {
     const CAPABILITIES: &'static [Self] = Self::ALL;
     const POLICIES: &'static [&'static str] = &["read", "write", "scale"];
 
     fn from_policy(policy: &str) -> Vec<Self> {
-        use Capability::*;
+        use NamespaceCapability::*;
         let scaling = [ReadJobScaling, ListScalingPolicies, ReadScalingPolicy];
         let read =
             [&[ListJobs, ParseJob, ReadJob, CsiListVolume, CsiReadVolume][..], &scaling, &[HostVolumeRead]].concat();
@@ -123,7 +123,7 @@ impl CapabilityKind for Capability {
     }
 
     fn implied(self) -> &'static [Self] {
-        use Capability::*;
+        use NamespaceCapability::*;
         match self {
             SubmitJob => &[
                 RegisterJob,
@@ -208,7 +208,7 @@ impl CapabilityKind for SentinelCapability {
 }
 
 /// Rules that have a `policy` and no `capabilities`.
-impl CapabilityKind for Level {
+impl CapabilityKind for AccessLevel {
     const CAPABILITIES: &'static [Self] = &[];
     const POLICIES: &'static [&'static str] = &["list", "read", "write"];
 

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use nomadd_model::{Grant, Workload, glob};
 
 use crate::capability::{
-    Capability, CapabilityKind, Level, OperatorCapability, PoolCapability, VariableCapability, VolumeCapability,
+    AccessLevel, CapabilityKind, NamespaceCapability, OperatorCapability, PoolCapability, VariableCapability,
+    VolumeCapability,
 };
 use crate::policy::{Policy, Rule};
 
@@ -64,16 +65,16 @@ fn best_match<'a, C>(rules: &'a ByLabel<C>, name: &str) -> Option<&'a MergedRule
 pub struct Acl {
     management: bool,
     workload: Option<Workload>,
-    namespaces: ByLabel<Capability>,
+    namespaces: ByLabel<NamespaceCapability>,
     /// Keyed by namespace glob, then by path glob.
     variables: BTreeMap<String, ByLabel<VariableCapability>>,
     node_pools: ByLabel<PoolCapability>,
     host_volumes: ByLabel<VolumeCapability>,
-    kv: ByLabel<Level>,
-    agent: MergedRule<Level>,
-    node: MergedRule<Level>,
-    plugin: MergedRule<Level>,
-    operator: MergedRule<Level>,
+    kv: ByLabel<AccessLevel>,
+    agent: MergedRule<AccessLevel>,
+    node: MergedRule<AccessLevel>,
+    plugin: MergedRule<AccessLevel>,
+    operator: MergedRule<AccessLevel>,
     operator_capabilities: MergedRule<OperatorCapability>,
 }
 
@@ -117,7 +118,7 @@ impl Acl {
         for rule in &policy.operator {
             self.operator_capabilities.add(rule);
             self.operator.deny |= rule.deny;
-            self.operator.capabilities.extend(Level::from_policy(&rule.policy));
+            self.operator.capabilities.extend(AccessLevel::from_policy(&rule.policy));
         }
     }
 
@@ -132,12 +133,12 @@ impl Acl {
     }
 
     /// Whether the caller has a capability in a namespace.
-    pub fn allows_namespace(&self, namespace: &str, capability: Capability) -> bool {
+    pub fn allows_namespace(&self, namespace: &str, capability: NamespaceCapability) -> bool {
         self.management || best_match(&self.namespaces, namespace).is_some_and(|rule| rule.has(capability))
     }
 
     /// Whether any rule grants the capability, so that a list over all namespaces may be non-empty.
-    pub fn allows_in_any_namespace(&self, capability: Capability) -> bool {
+    pub fn allows_in_any_namespace(&self, capability: NamespaceCapability) -> bool {
         self.management || self.namespaces.values().any(|rule| rule.has(capability))
     }
 
@@ -151,7 +152,7 @@ impl Acl {
 
     /// Whether the caller may read the services of a namespace. Every workload may, in every namespace.
     pub fn allows_services(&self, namespace: &str) -> bool {
-        self.workload.is_some() || self.allows_namespace(namespace, Capability::ReadJob)
+        self.workload.is_some() || self.allows_namespace(namespace, NamespaceCapability::ReadJob)
     }
 
     /// Whether the caller has a capability on a variable. An exact rule comes first, then a workload's own paths, then globs.
@@ -206,7 +207,7 @@ impl Acl {
     }
 
     /// Whether the caller has a level on a key of the KV store.
-    pub fn allows_kv(&self, key: &str, level: Level) -> bool {
+    pub fn allows_kv(&self, key: &str, level: AccessLevel) -> bool {
         self.management || best_match(&self.kv, key).is_some_and(|rule| rule.has(level))
     }
 
@@ -224,8 +225,8 @@ impl Acl {
                     && (literal_prefix.starts_with(prefix) || prefix.starts_with(literal_prefix))
             }
         };
-        covering_rule.has(Level::Write)
-            && self.kv.iter().all(|(other, rule)| rule.has(Level::Write) || !may_override(other))
+        covering_rule.has(AccessLevel::Write)
+            && self.kv.iter().all(|(other, rule)| rule.has(AccessLevel::Write) || !may_override(other))
     }
 
     /// Whether some `kv` rule grants anything.
@@ -249,22 +250,22 @@ impl Acl {
     }
 
     /// Whether the `node` rule grants a level.
-    pub fn allows_node(&self, level: Level) -> bool {
+    pub fn allows_node(&self, level: AccessLevel) -> bool {
         self.management || self.node.has(level)
     }
 
     /// Whether the `agent` rule grants a level.
-    pub fn allows_agent(&self, level: Level) -> bool {
+    pub fn allows_agent(&self, level: AccessLevel) -> bool {
         self.management || self.agent.has(level)
     }
 
     /// Whether the `plugin` rule grants a level.
-    pub fn allows_plugin(&self, level: Level) -> bool {
+    pub fn allows_plugin(&self, level: AccessLevel) -> bool {
         self.management || self.plugin.has(level)
     }
 
     /// Whether the `policy` of the `operator` rule grants a level.
-    pub fn allows_operator(&self, level: Level) -> bool {
+    pub fn allows_operator(&self, level: AccessLevel) -> bool {
         self.management || self.operator.has(level)
     }
 
@@ -280,7 +281,7 @@ mod tests {
 
     use nomadd_model::{AclPolicy, TokenRefusal};
 
-    use super::Capability::{ListJobs, PurgeJob, ReadJob, SubmitJob};
+    use super::NamespaceCapability::{ListJobs, PurgeJob, ReadJob, SubmitJob};
     use super::VariableCapability::{List, Read, Write};
     use super::*;
 
@@ -300,7 +301,7 @@ mod tests {
         assert!(acl.allows_namespace("dev", SubmitJob) && acl.allows_namespace("dev", PurgeJob));
         assert!(acl.allows_namespace("prod-web", ReadJob) && !acl.allows_namespace("prod-web", SubmitJob));
         assert!(!acl.allows_namespace("prod-db", ListJobs) && !acl.is_namespace_visible("prod-db"));
-        assert!(!acl.allows_variable("dev", "a", Read) && !acl.allows_node(Level::Read));
+        assert!(!acl.allows_variable("dev", "a", Read) && !acl.allows_node(AccessLevel::Read));
     }
 
     #[test]
@@ -338,7 +339,7 @@ mod tests {
     #[test]
     fn kv_tree_write_requires_write_on_every_key_below_the_prefix() {
         let acl = Acl::compile(&grant(&["kv \"app/*\" { policy = \"write\" }\nkv \"app/db/*\" { policy = \"read\" }"]));
-        assert!(acl.allows_kv("app/db/host", Level::Read) && !acl.allows_kv("app/db/host", Level::Write));
+        assert!(acl.allows_kv("app/db/host", AccessLevel::Read) && !acl.allows_kv("app/db/host", AccessLevel::Write));
         assert!(acl.allows_kv_tree_write("app/web/"));
         assert!(["", "app", "app/", "app/d", "app/db/x"].iter().all(|prefix| !acl.allows_kv_tree_write(prefix)));
     }

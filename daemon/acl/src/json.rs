@@ -10,15 +10,15 @@ impl Policy {
     /// The value of `RulesJSON`; `raw` is the text that was parsed.
     pub fn to_json(&self, raw: &str) -> Value {
         let mut value = json!({
-            "Agent": self.agent.last().map(level_rule_json),
+            "Agent": self.agent.last().map(policy_only_rule_json),
             "ExtraKeysHCL": null,
             "HostVolumes": list_or_null(&self.host_volumes, named_rule_json),
             "Namespaces": list_or_null(&self.namespaces, namespace_rule_json),
-            "Node": self.node.last().map(level_rule_json),
+            "Node": self.node.last().map(policy_only_rule_json),
             "NodePools": list_or_null(&self.node_pools, named_rule_json),
             "Operator": self.operator.last().map(unnamed_rule_json),
-            "Plugin": self.plugin.last().map(level_rule_json),
-            "Quota": self.quota.last().map(level_rule_json),
+            "Plugin": self.plugin.last().map(policy_only_rule_json),
+            "Quota": self.quota.last().map(policy_only_rule_json),
             "Raw": raw,
             "Sentinel": self.sentinel.last().map(unnamed_rule_json),
         });
@@ -37,7 +37,7 @@ fn capability_names<C: Display>(rule: &Rule<C>) -> Vec<String> {
     rule.capabilities.iter().map(ToString::to_string).chain(rule.deny.then(|| "deny".to_owned())).collect()
 }
 
-fn level_rule_json<C>(rule: &Rule<C>) -> Value {
+fn policy_only_rule_json<C>(rule: &Rule<C>) -> Value {
     json!({ "Policy": rule.policy })
 }
 

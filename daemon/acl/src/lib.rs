@@ -9,6 +9,8 @@ mod json;
 mod policy;
 
 pub use cache::AclCache;
-pub use capability::{Capability, Level, OperatorCapability, PoolCapability, VariableCapability, VolumeCapability};
+pub use capability::{
+    AccessLevel, NamespaceCapability, OperatorCapability, PoolCapability, VariableCapability, VolumeCapability,
+};
 pub use compiled::Acl;
 pub use policy::{MAX_POLICY_BYTES, Policy, PolicyError};

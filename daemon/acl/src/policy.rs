@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use nomadd_hcl::data::{self, Entry, Node, Position};
 
 use crate::capability::{
-    Capability, CapabilityKind, Level, OperatorCapability, PoolCapability, SentinelCapability, VariableCapability,
-    VolumeCapability,
+    AccessLevel, CapabilityKind, NamespaceCapability, OperatorCapability, PoolCapability, SentinelCapability,
+    VariableCapability, VolumeCapability,
 };
 
 /// The maximum size of a policy's rules, in bytes.
@@ -54,7 +54,7 @@ pub(crate) struct Rule<C> {
 /// A `namespace` block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamespaceRule {
-    pub rule: Rule<Capability>,
+    pub rule: Rule<NamespaceCapability>,
     pub variables: Vec<Rule<VariableCapability>>,
 }
 
@@ -64,11 +64,11 @@ pub struct Policy {
     pub(crate) namespaces: Vec<NamespaceRule>,
     pub(crate) node_pools: Vec<Rule<PoolCapability>>,
     pub(crate) host_volumes: Vec<Rule<VolumeCapability>>,
-    pub(crate) kv: Vec<Rule<Level>>,
-    pub(crate) agent: Vec<Rule<Level>>,
-    pub(crate) node: Vec<Rule<Level>>,
-    pub(crate) plugin: Vec<Rule<Level>>,
-    pub(crate) quota: Vec<Rule<Level>>,
+    pub(crate) kv: Vec<Rule<AccessLevel>>,
+    pub(crate) agent: Vec<Rule<AccessLevel>>,
+    pub(crate) node: Vec<Rule<AccessLevel>>,
+    pub(crate) plugin: Vec<Rule<AccessLevel>>,
+    pub(crate) quota: Vec<Rule<AccessLevel>>,
     pub(crate) operator: Vec<Rule<OperatorCapability>>,
     pub(crate) sentinel: Vec<Rule<SentinelCapability>>,
 }
@@ -205,8 +205,8 @@ fn parse_unlabelled_rules<C: CapabilityKind>(name: &str, entry: &Entry) -> Resul
     blocks(name, entry)?.into_iter().map(|(_, block)| parse_rule(name, "", block)).collect()
 }
 
-fn parse_read_write_rules(name: &str, entry: &Entry) -> Result<Vec<Rule<Level>>, PolicyError> {
-    let rules: Vec<Rule<Level>> = parse_unlabelled_rules(name, entry)?;
+fn parse_read_write_rules(name: &str, entry: &Entry) -> Result<Vec<Rule<AccessLevel>>, PolicyError> {
+    let rules: Vec<Rule<AccessLevel>> = parse_unlabelled_rules(name, entry)?;
     if rules.iter().any(|rule| matches!(rule.policy.as_str(), "" | "list")) {
         return Err(error_at(&entry.position, format!("the policy of {name} must be one of deny, read, write")));
     }

@@ -10,28 +10,28 @@ use crate::problems::Problems;
 
 /// The maximum total size of a job's regular expressions, in bytes. A few bytes can take more than a millisecond to
 /// compile.
-const MAX_PATTERN_BYTES: usize = 10_000;
+const MAX_REGEXP_BYTES: usize = 10_000;
 
 /// Limits the regular expressions that servers compile on every evaluation. Job-level ones count once per group. Call
 /// this before the other checks, which compile them.
-pub(crate) fn check_patterns(job: &Job) -> Result<(), String> {
+pub(crate) fn check_regexp_size(job: &Job) -> Result<(), String> {
     let groups = || job.task_groups.iter();
     let tasks = || groups().flat_map(|group| &group.tasks);
-    let job_bytes = pattern_bytes(&job.constraints, &job.affinities) * job.task_groups.len().max(1);
-    let group_bytes: usize = groups().map(|group| pattern_bytes(&group.constraints, &group.affinities)).sum();
-    let task_bytes: usize = tasks().map(|task| pattern_bytes(&task.constraints, &task.affinities)).sum();
+    let job_bytes = regexp_bytes(&job.constraints, &job.affinities) * job.task_groups.len().max(1);
+    let group_bytes: usize = groups().map(|group| regexp_bytes(&group.constraints, &group.affinities)).sum();
+    let task_bytes: usize = tasks().map(|task| regexp_bytes(&task.constraints, &task.affinities)).sum();
     let devices = tasks().flat_map(|task| &task.resources.devices);
-    let device_bytes: usize = devices.map(|device| pattern_bytes(&device.constraints, &device.affinities)).sum();
+    let device_bytes: usize = devices.map(|device| regexp_bytes(&device.constraints, &device.affinities)).sum();
     match job_bytes + group_bytes + task_bytes + device_bytes {
-        0..=MAX_PATTERN_BYTES => Ok(()),
+        0..=MAX_REGEXP_BYTES => Ok(()),
         length => Err(format!(
-            "the regular expressions of constraints and affinities total {length} bytes, with job-level ones counted once per group; the limit is {MAX_PATTERN_BYTES}"
+            "the regular expressions of constraints and affinities total {length} bytes, with job-level ones counted once per group; the limit is {MAX_REGEXP_BYTES}"
         )),
     }
 }
 
 /// The total size of the regular expressions, in bytes.
-fn pattern_bytes(constraints: &[Constraint], affinities: &[Affinity]) -> usize {
+fn regexp_bytes(constraints: &[Constraint], affinities: &[Affinity]) -> usize {
     let constraints = constraints.iter().map(|item| (&item.operand, &item.r_target));
     let affinities = affinities.iter().map(|item| (&item.operand, &item.r_target));
     let patterns = constraints.chain(affinities).filter(|(operand, _)| *operand == "regexp");

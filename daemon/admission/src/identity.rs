@@ -121,9 +121,9 @@ fn check_secret(Secret { name, provider, path, config, env }: &Secret, task: &Ta
 
 /// Warnings about a task's identities and Vault policies.
 pub(crate) fn warnings(task: &Task) -> Vec<String> {
-    let is_stale =
+    let expires_in_env =
         |identity: &&WorkloadIdentity| identity.env && identity.ttl.0 > 0 && identity.change_mode != "restart";
-    let stale = task.identities.iter().filter(is_stale).map(|identity| {
+    let expiry_warnings = task.identities.iter().filter(expires_in_env).map(|identity| {
         format!(
             "identity {:?} expires, and a running task does not see the new one in its environment; use file = true or change_mode = \"restart\"",
             identity.name
@@ -133,7 +133,7 @@ pub(crate) fn warnings(task: &Task) -> Vec<String> {
         "policies in the vault block has no effect: the task logs in with its workload identity, and the Vault role gives the policies"
             .to_owned()
     });
-    stale.chain(policies).collect()
+    expiry_warnings.chain(policies).collect()
 }
 
 /// Gives each task with a `vault` block the identity that it logs in with, unless it has one.

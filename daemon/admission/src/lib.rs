@@ -34,7 +34,7 @@ use serde_json::{Map, Value};
 
 pub use identity::VaultCluster;
 pub use nomadd_model::glob;
-pub use problems::{error_text, warning_text};
+pub use problems::{format_errors, warning_text};
 
 use problems::Problems;
 
@@ -138,7 +138,7 @@ pub struct AdmissionError {
 
 impl std::fmt::Display for AdmissionError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&error_text(&self.errors))
+        f.write_str(&format_errors(&self.errors))
     }
 }
 impl std::error::Error for AdmissionError {}
@@ -149,7 +149,7 @@ pub fn admit(submitted: spec::Job, context: &AdmissionContext<'_>) -> Result<Adm
         return Err(AdmissionError { errors: vec![error.to_string()], warnings: Vec::new() });
     }
     let (mut job, unknown_type) = canonicalize_job(submitted, context);
-    if let Err(error) = constraint::check_patterns(&job) {
+    if let Err(error) = constraint::check_regexp_size(&job) {
         return Err(AdmissionError { errors: vec![error], warnings: Vec::new() });
     }
     let mut problems = Problems::default();

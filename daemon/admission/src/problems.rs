@@ -25,7 +25,7 @@ impl Problems {
     /// Adds another list as one error, prefixed with `prefix`.
     pub(crate) fn push_nested(&mut self, prefix: std::fmt::Arguments<'_>, inner: Self) {
         if !inner.0.is_empty() {
-            self.push(format!("{prefix}: {}", error_text(&inner.0)));
+            self.push(format!("{prefix}: {}", format_errors(&inner.0)));
         }
     }
 
@@ -35,7 +35,7 @@ impl Problems {
 }
 
 /// Formats errors as Nomad does. Empty if there are none.
-pub fn error_text(errors: &[String]) -> String {
+pub fn format_errors(errors: &[String]) -> String {
     let heading = match errors.len() {
         0 => return String::new(),
         1 => "1 error occurred:".to_owned(),
@@ -66,12 +66,12 @@ mod tests {
         task.push("Missing task driver");
         let mut group = Problems::default();
         group.push_nested(format_args!("Task t validation failed"), task);
-        let text = error_text(&group.into_messages());
+        let text = format_errors(&group.into_messages());
         assert_eq!(
             text,
             "1 error occurred:\n\t* Task t validation failed: 1 error occurred:\n\t* Missing task driver\n\n\n\n"
         );
         assert_eq!(warning_text(&["a".into(), "b".into()]), "2 warnings:\n\n* a\n* b");
-        assert_eq!((error_text(&[]), warning_text(&[])), (String::new(), String::new()));
+        assert_eq!((format_errors(&[]), warning_text(&[])), (String::new(), String::new()));
     }
 }

@@ -113,7 +113,7 @@ fn check_ports(service: &Service) -> Problems {
 
 fn check_service(service: &Service) -> Problems {
     let mut problems = Problems::default();
-    if !is_host_name(&replace_references(&service.name)) {
+    if !is_host_name(&replace_interpolations(&service.name)) {
         problems.push(format!(
             "Service name must be valid per RFC 1123 and can contain only alphanumeric characters or dashes and must be no longer than 63 characters: {:?}",
             service.name
@@ -211,7 +211,7 @@ fn validate_common_check_fields(check: &ServiceCheck) -> Problems {
 }
 
 /// Replaces every `${…}` with a valid placeholder, because only the client can resolve it.
-fn replace_references(name: &str) -> String {
+fn replace_interpolations(name: &str) -> String {
     let mut text = String::new();
     let mut rest = name;
     while let Some((before, after)) = rest.split_once("${") {
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn service_names_must_be_host_names_apart_from_references() {
+    fn service_names_must_be_host_names_apart_from_interpolations() {
         for (name, expected) in [
             ("web", true),
             ("web-${attr.unique.hostname}-1", true),
@@ -245,7 +245,7 @@ mod tests {
             ("", false),
             ("${NOMAD_JOB_NAME}", true),
         ] {
-            assert_eq!(is_host_name(&replace_references(name)), expected, "{name}");
+            assert_eq!(is_host_name(&replace_interpolations(name)), expected, "{name}");
         }
     }
 }

@@ -6,7 +6,7 @@ use nomadd_model::{JobType, LogConfig, Resources, Task, TaskGroup};
 use crate::problems::Problems;
 use crate::{AdmissionContext, constraint, identity, service, task_inputs, template, volume};
 
-pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &AdmissionContext<'_>) -> Problems {
+pub(crate) fn check(task: &Task, group: &TaskGroup, job_type: JobType, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
     match &*task.name {
         "" => problems.push("Missing task name"),
@@ -24,7 +24,7 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
             problems.push(error);
         }
     }
-    problems.extend(check_stop_timeouts(task, group, kind));
+    problems.extend(check_stop_timeouts(task, group, job_type));
     problems.extend(check_resources(&task.resources));
     problems.extend(check_log_config(&task.log_config, group.ephemeral_disk.size_mb));
     problems.extend(constraint::check_constraints(&task.constraints));
@@ -33,7 +33,7 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
             problems.push(format!("Constraint {} has disallowed Operand at task level: {operand}", index + 1));
         }
     }
-    problems.extend(constraint::check_affinities(&task.affinities, kind));
+    problems.extend(constraint::check_affinities(&task.affinities, job_type));
     problems.extend(service::check_task_services(task, group));
     problems.extend(volume::check_task_volumes(task, group));
     problems.extend(template::check_task_templates(task));
@@ -48,11 +48,11 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
 }
 
 /// Checks `kill_timeout` and `shutdown_delay`.
-fn check_stop_timeouts(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
+fn check_stop_timeouts(task: &Task, group: &TaskGroup, job_type: JobType) -> Problems {
     let mut problems = Problems::default();
     if task.kill_timeout.0 < 0 {
         problems.push("KillTimeout must be a positive value");
-    } else if let Some(update) = group.update.as_ref().filter(|_| kind == JobType::Service)
+    } else if let Some(update) = group.update.as_ref().filter(|_| job_type == JobType::Service)
         && update.progress_deadline.0 > 0
         && task.kill_timeout > update.progress_deadline
     {

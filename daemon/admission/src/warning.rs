@@ -16,7 +16,7 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
     for group in &job.task_groups {
         let group_messages = group_warnings(job, group);
         if !group_messages.is_empty() {
-            let text = crate::error_text(&group_messages);
+            let text = crate::format_errors(&group_messages);
             warnings.push(format!("Group {:?} has warnings: {text}", group.name));
         }
     }
@@ -106,7 +106,7 @@ fn group_warnings(job: &Job, group: &TaskGroup) -> Vec<String> {
             task_warnings.push("VaultGrace has been deprecated as of Nomad 0.11 and ignored since Vault 0.5. Please remove VaultGrace / vault_grace from template block.".to_owned());
         }
         if !task_warnings.is_empty() {
-            warnings.push(format!("Task {:?} has warnings: {}", task.name, crate::error_text(&task_warnings)));
+            warnings.push(format!("Task {:?} has warnings: {}", task.name, crate::format_errors(&task_warnings)));
         }
     }
     warnings

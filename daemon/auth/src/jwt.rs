@@ -17,7 +17,7 @@ const DEFAULT_NOT_BEFORE_LEEWAY: f64 = 150.0;
 const DEFAULT_CLOCK_SKEW: f64 = 60.0;
 
 #[derive(Deserialize)]
-struct Discovery {
+struct OidcDiscovery {
     jwks_uri: String,
 }
 
@@ -121,7 +121,7 @@ async fn candidate_keys(config: &AclAuthMethodConfig, header: &Header) -> Result
     let set: KeySet = if config.jwks_url.is_empty() {
         let client = http::Client::new(&config.discovery_ca_pem)?;
         let url = format!("{}/.well-known/openid-configuration", config.oidc_discovery_url.trim_end_matches('/'));
-        let discovery: Discovery = client.get_json(&url).await?;
+        let discovery: OidcDiscovery = client.get_json(&url).await?;
         client.get_json(&discovery.jwks_uri).await?
     } else {
         http::Client::new([&config.jwks_ca_cert])?.get_json(&config.jwks_url).await?

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use nomadd_acl::{Acl, Level, VariableCapability};
+use nomadd_acl::{AccessLevel, Acl, VariableCapability};
 use nomadd_discovery::{Cache, Watch};
-use nomadd_model::{AllocationId, DataKey, DataValue, SharedStr};
+use nomadd_model::{AllocationId, SharedStr, SubscriptionKey, SubscriptionValue};
 
 /// The prefix of a denial's text.
 pub(crate) const DENIAL_PREFIX: &str = "permission to read";
@@ -15,7 +15,7 @@ pub(crate) const DENIAL_PREFIX: &str = "permission to read";
 /// The cache as one task may read it. The grant is subscribed to with the first key that needs it.
 pub(crate) struct TaskAccess {
     cache: Cache,
-    grant_key: DataKey,
+    grant_key: SubscriptionKey,
     grant: Option<Watch>,
 }
 
@@ -27,16 +27,20 @@ pub(crate) enum ReadOutcome {
     /// The task lacks this permission.
     Denied(String),
     /// The part of the value that the task may see.
-    Value(Arc<DataValue>),
+    Value(Arc<SubscriptionValue>),
 }
 
 impl TaskAccess {
     pub fn new(cache: &Cache, allocation: AllocationId, task: &SharedStr) -> Self {
-        Self { cache: cache.clone(), grant_key: DataKey::Workload { allocation, task: task.clone() }, grant: None }
+        Self {
+            cache: cache.clone(),
+            grant_key: SubscriptionKey::Workload { allocation, task: task.clone() },
+            grant: None,
+        }
     }
 
     /// Subscribes to a key. Its values must pass [`authorize`].
-    pub fn watch(&mut self, key: DataKey) -> Watch {
+    pub fn watch(&mut self, key: SubscriptionKey) -> Watch {
         if requires_grant(&key) && self.grant.is_none() {
             self.grant = Some(self.cache.watch(self.grant_key.clone()));
         }
@@ -49,7 +53,7 @@ impl TaskAccess {
 
     /// The task's rules, once they have arrived. Marks them as seen by [`Self::changed`].
     pub fn acl(&mut self) -> Option<Acl> {
-        Some(Acl::compile(self.grant.as_mut()?.latest()?.grant.as_deref()?))
+        Some(Acl::compile(self.grant.as_mut()?.current_and_mark_seen()?.grant.as_deref()?))
     }
 
     /// Waits for a grant that [`Self::acl`] has not seen. It is cancel-safe.
@@ -61,13 +65,13 @@ impl TaskAccess {
     }
 
     /// Ends the subscription to the grant.
-    pub fn release(&mut self) {
+    pub fn unsubscribe_from_grant(&mut self) {
         self.grant = None;
     }
 }
 
-fn requires_grant(key: &DataKey) -> bool {
-    use DataKey::{ConsulCatalog, ConsulService, ConsulServices, Node, Nodes, NomadService, NomadServices};
+fn requires_grant(key: &SubscriptionKey) -> bool {
+    use SubscriptionKey::{ConsulCatalog, ConsulService, ConsulServices, Node, Nodes, NomadService, NomadServices};
     let is_service = matches!(
         key,
         ConsulService { .. } | ConsulServices | ConsulCatalog | NomadService { .. } | NomadServices { .. }
@@ -76,31 +80,38 @@ fn requires_grant(key: &DataKey) -> bool {
 }
 
 /// Decides what a task sees of a value.
-pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<DataValue>>) -> ReadOutcome {
-    let value_or_pending = |value: Option<Arc<DataValue>>| value.map_or(ReadOutcome::Pending, ReadOutcome::Value);
+pub(crate) fn authorize(
+    acl: Option<&Acl>,
+    key: &SubscriptionKey,
+    value: Option<Arc<SubscriptionValue>>,
+) -> ReadOutcome {
+    let value_or_pending =
+        |value: Option<Arc<SubscriptionValue>>| value.map_or(ReadOutcome::Pending, ReadOutcome::Value);
     let denied =
         |resource: String| ReadOutcome::Denied(format!("{DENIAL_PREFIX} {resource} (attach an ACL policy to the job)"));
     if !requires_grant(key) {
         return value_or_pending(value);
     }
     let Some(acl) = acl else { return ReadOutcome::Pending };
-    let may_read = |key: &str| acl.allows_kv(key, Level::Read);
+    let may_read = |key: &str| acl.allows_kv(key, AccessLevel::Read);
     match key {
-        DataKey::Variable { namespace, path } if !acl.allows_variable(namespace, path, VariableCapability::Read) => {
+        SubscriptionKey::Variable { namespace, path }
+            if !acl.allows_variable(namespace, path, VariableCapability::Read) =>
+        {
             denied(format!("the variable {path}@{namespace}"))
         }
-        DataKey::Kv { key } if !may_read(without_datacenter(key)) => denied(format!("the key {key}")),
-        DataKey::Variable { .. } | DataKey::Kv { .. } => value_or_pending(value),
-        DataKey::Variables { namespace, .. } if !acl.allows_any_variable(namespace) => {
+        SubscriptionKey::Kv { key } if !may_read(without_datacenter(key)) => denied(format!("the key {key}")),
+        SubscriptionKey::Variable { .. } | SubscriptionKey::Kv { .. } => value_or_pending(value),
+        SubscriptionKey::Variables { namespace, .. } if !acl.allows_any_variable(namespace) => {
             ReadOutcome::Value(Arc::default())
         }
-        DataKey::Variables { .. } => value_or_pending(value.map(|mut value| {
+        SubscriptionKey::Variables { .. } => value_or_pending(value.map(|mut value| {
             let variables = &mut Arc::make_mut(&mut value).variables;
             variables
                 .retain(|variable| acl.allows_variable(&variable.namespace, &variable.path, VariableCapability::List));
             value
         })),
-        DataKey::KvTree { prefix } => {
+        SubscriptionKey::KvTree { prefix } => {
             // An empty listing in place of a denial would empty the file of a running task when ACLs are turned on.
             let prefix = without_datacenter(prefix);
             if !may_read(prefix) && !may_read(&format!("{prefix}/")) {
@@ -134,19 +145,21 @@ mod tests {
 
     #[test]
     fn cached_value_still_requires_the_readers_grant() {
-        let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
+        let variable = |path: &str| SubscriptionKey::Variable { namespace: "default".into(), path: path.into() };
         let (acl, cached) = (acl(""), Some(Arc::default()));
         assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/web"), cached.clone()), ReadOutcome::Value(_)));
         assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/db"), cached.clone()), ReadOutcome::Denied(_)));
         assert_eq!(authorize(None, &variable("nomad/jobs/web"), cached.clone()), ReadOutcome::Pending);
-        assert!(matches!(authorize(None, &DataKey::ConsulServices, cached), ReadOutcome::Value(_)));
+        assert!(matches!(authorize(None, &SubscriptionKey::ConsulServices, cached), ReadOutcome::Value(_)));
     }
 
     #[test]
     fn kv_listing_is_filtered_or_denied_but_never_silently_empty() {
         let entries = ["app/a", "app/hidden"].map(|key| KvEntry { key: key.into(), ..KvEntry::default() }).into();
-        let (key, value) =
-            (DataKey::KvTree { prefix: "app".into() }, Some(Arc::new(DataValue { entries, ..DataValue::default() })));
+        let (key, value) = (
+            SubscriptionKey::KvTree { prefix: "app".into() },
+            Some(Arc::new(SubscriptionValue { entries, ..SubscriptionValue::default() })),
+        );
         assert!(matches!(authorize(Some(&acl("")), &key, value.clone()), ReadOutcome::Denied(_)));
         let partial_acl = acl("kv \"app/*\" { policy = \"read\" }\nkv \"app/hidden\" { policy = \"deny\" }");
         assert!(

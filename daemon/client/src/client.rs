@@ -16,11 +16,11 @@ use tokio::sync::{oneshot, watch};
 pub(crate) use self::assigned::predecessors;
 use crate::allocation::runner;
 use crate::allocation::shared::{RequestError, RestartRequest, RunnerMessage, SharedAllocState};
-use crate::contact::ServerContact;
 use crate::context::{Context, TaskApiHandler};
-use crate::host_usage::HostUsage;
-use crate::identity::StateLock;
+use crate::host_usage::HostCpuSampler;
+use crate::identity::StateDirectoryLock;
 use crate::metadata::{Metadata, MetadataChanges, MetadataError};
+use crate::server_contact::ServerContact;
 
 /// How long a metadata change waits for the node to register again.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,7 +46,7 @@ pub struct ClientInner {
     /// Triggers an immediate heartbeat.
     pub heartbeat_now: tokio::sync::Notify,
     /// The previous CPU usage sample.
-    pub host_usage: HostUsage,
+    pub host_usage: HostCpuSampler,
     /// Whether the host or a `-dev` agent is shutting down, so that new assignments are not started.
     pub(crate) host_shutdown: AtomicBool,
     /// Counts reloads of the host volume configuration.
@@ -56,7 +56,7 @@ pub struct ClientInner {
     deleted_allocations: Mutex<Vec<Arc<SharedAllocState>>>,
     /// Maps each allocation that was lost before it started to the predecessor that still has the files.
     never_started: Mutex<BTreeMap<AllocationId, AllocationId>>,
-    _lock: StateLock,
+    _lock: StateDirectoryLock,
 }
 
 impl Client {
@@ -81,7 +81,7 @@ impl Client {
 
     /// One allocation of this node with its job, as servers last sent it.
     pub fn allocation(&self, id: AllocationId) -> Option<Arc<AssignedAllocation>> {
-        Some(self.0.shared_alloc(id).ok()?.assigned())
+        Some(self.0.shared_alloc(id).ok()?.assignment())
     }
 
     /// The node with its current fingerprint.
@@ -128,7 +128,7 @@ impl Client {
     }
     /// The latest assignment of each allocation. Terminal ones have no resources.
     pub fn assignments(&self) -> Vec<Arc<AssignedAllocation>> {
-        self.0.lock_allocations().values().map(|shared| Arc::clone(&shared.lock().assigned)).collect()
+        self.0.lock_allocations().values().map(|shared_state| Arc::clone(&shared_state.lock().assignment)).collect()
     }
     /// The client status of an allocation.
     pub fn allocation_status(&self, id: AllocationId) -> Result<ClientStatus, RequestError> {
@@ -137,9 +137,9 @@ impl Client {
 
     /// The latest result of each check of an allocation that is registered now, by the check's ID.
     pub fn allocation_checks(&self, id: AllocationId) -> Result<BTreeMap<String, AllocCheckStatus>, RequestError> {
-        let shared = self.0.shared_alloc(id)?;
-        let assigned = shared.assigned();
-        let statuses = shared.services().statuses(&assigned.allocation.name);
+        let shared_state = self.0.shared_alloc(id)?;
+        let assignment = shared_state.assignment();
+        let statuses = shared_state.services().statuses(&assignment.allocation.name);
         Ok(statuses)
     }
 
@@ -171,8 +171,8 @@ impl Client {
 
     /// The "not running" error for each task that the request targets, in Nomad's format.
     fn not_running_error(&self, id: AllocationId, task: Option<&str>) -> Result<RequestError, RequestError> {
-        let shared = self.0.shared_alloc(id)?;
-        let view = shared.lock();
+        let shared_state = self.0.shared_alloc(id)?;
+        let view = shared_state.lock();
         let tasks = view.job_and_group().map(|(_, tasks)| tasks.tasks.as_slice()).unwrap_or_default();
         let targeted = tasks.iter().filter(|candidate| task.is_none_or(|task| task == &*candidate.name));
         let message = RequestError::NotRunning.to_string();
@@ -201,16 +201,16 @@ impl Client {
     }
 
     async fn destroy_all(&self, allocations: Vec<Arc<SharedAllocState>>) {
-        for shared in &allocations {
+        for shared_state in &allocations {
             // A terminal allocation has no runner.
-            drop(shared.runner_inbox.send(RunnerMessage::AgentShutdown).await);
+            drop(shared_state.runner_inbox.send(RunnerMessage::AgentShutdown).await);
         }
         let mut removals = Vec::new();
-        for shared in allocations {
+        for shared_state in allocations {
             let context = Arc::clone(&self.0.context);
             let removal = async move {
-                shared.runner_inbox.closed().await;
-                runner::remove_allocation(&context, &shared).await;
+                shared_state.runner_inbox.closed().await;
+                runner::remove_allocation(&context, &shared_state).await;
             };
             removals.push(self.0.context.runtime.tasks.spawn(TaskKind::Background, removal));
         }
@@ -235,7 +235,7 @@ impl Client {
 }
 
 impl ClientInner {
-    pub(crate) fn new(context: Arc<Context>, server_contact: ServerContact, lock: StateLock) -> Self {
+    pub(crate) fn new(context: Arc<Context>, server_contact: ServerContact, lock: StateDirectoryLock) -> Self {
         let now = context.runtime.clock.now();
         Self {
             context,
@@ -244,7 +244,7 @@ impl ClientInner {
             server_contact,
             heartbeat_ttl: AtomicI64::new(0),
             heartbeat_now: tokio::sync::Notify::new(),
-            host_usage: HostUsage::new(),
+            host_usage: HostCpuSampler::new(),
             host_shutdown: AtomicBool::new(false),
             volume_reloads: watch::Sender::new(0),
             allocations: Mutex::default(),
@@ -269,7 +269,8 @@ impl ClientInner {
     /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
     pub(crate) fn shutdown_phases(&self) -> [Vec<Arc<SharedAllocState>>; 2] {
         let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
-        let (plugins, others) = allocations.into_iter().partition(|shared| shared.lock().is_active_csi_plugin());
+        let (plugins, others) =
+            allocations.into_iter().partition(|shared_state| shared_state.lock().is_active_csi_plugin());
         [others, plugins]
     }
 
@@ -282,22 +283,22 @@ impl ClientInner {
     pub fn allocations_with_disconnect_limit(&self) -> Vec<(Arc<SharedAllocState>, Duration)> {
         let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let mut limited = Vec::new();
-        for shared in allocations.into_iter().filter(|shared| !shared.runner_inbox.is_closed()) {
-            let limit = shared.lock().job_and_group().and_then(|(_, group)| group.disconnect_rules().stop_after);
+        for shared_state in allocations.into_iter().filter(|shared_state| !shared_state.runner_inbox.is_closed()) {
+            let limit = shared_state.lock().job_and_group().and_then(|(_, group)| group.disconnect_rules().stop_after);
             if let Some(limit) = limit {
-                limited.push((shared, limit.to_std()));
+                limited.push((shared_state, limit.to_std()));
             }
         }
         limited
     }
 
     /// Stops allocations whose `stop_on_client_after` has expired.
-    pub fn check_contact(&self) {
+    pub fn enforce_disconnect_limits(&self) {
         let mut is_near_limit = false;
-        for (shared, limit) in self.allocations_with_disconnect_limit() {
-            if self.server_contact.is_lost_for(limit) {
+        for (shared_state, limit) in self.allocations_with_disconnect_limit() {
+            if self.server_contact.is_disconnect_limit_exceeded(limit) {
                 // If the inbox is full, the next check repeats the message.
-                drop(shared.runner_inbox.try_send(RunnerMessage::DisconnectTimeout));
+                drop(shared_state.runner_inbox.try_send(RunnerMessage::DisconnectTimeout));
             }
             is_near_limit |= self.server_contact.time_since_contact() * 3 >= limit;
         }

@@ -37,10 +37,10 @@ fn unpack(mut packed: &[u8], directory: &std::path::Path) {
 #[test]
 fn the_state_of_every_release_is_read_correctly() {
     let mut golden = GoldenFiles::new(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
-    let assigned: AssignedAllocation = serde_json::from_str(include_str!("../tests/golden/assigned.json")).unwrap();
+    let assignment: AssignedAllocation = serde_json::from_str(include_str!("../tests/golden/assigned.json")).unwrap();
     let runner_state: StoredRunnerState = serde_json::from_str(include_str!("../tests/golden/progress.json")).unwrap();
     let changes = MetadataChanges::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
-    let id = assigned.allocation.id;
+    let id = assignment.allocation.id;
     let subdirectory = format!("allocations/{id}");
     let names = ["node", "metadata", &format!("{subdirectory}/allocation"), &format!("{subdirectory}/progress")];
     let node = "nomadd-node-1\n00000002-0000-4000-8000-000000000002\n09090909090909090909090909090909\n";
@@ -48,22 +48,22 @@ fn the_state_of_every_release_is_read_correctly() {
         let (identity, _lock) = identity::open(directory).unwrap();
         let store = Store::open(directory).unwrap();
         let mut restored = store.restore().unwrap();
-        let Some(StoredAllocation::Intact(assigned, runner_state)) = restored.pop() else {
+        let Some(StoredAllocation::Intact(assignment, runner_state)) = restored.pop() else {
             panic!("the state is corrupt: {restored:?}")
         };
-        (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assigned, runner_state)
+        (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assignment, runner_state)
     };
     let secret = [9_u8; 16];
-    let sample = (format!("00000002-0000-4000-8000-000000000002 {secret:?}"), changes, assigned, runner_state);
+    let sample = (format!("00000002-0000-4000-8000-000000000002 {secret:?}"), changes, assignment, runner_state);
     golden.check(
         "state",
         &[sample],
-        |(_, changes, assigned, runner_state)| {
+        |(_, changes, assignment, runner_state)| {
             let dir = TempDir::new("compat");
             let store = Store::open(dir.path()).unwrap();
             std::fs::write(dir.path().join("node"), node).unwrap();
             store.put_metadata(changes).unwrap();
-            store.put_assigned(assigned).unwrap();
+            store.put_assignment(assignment).unwrap();
             store.put_runner_state(id, runner_state).unwrap();
             pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())))
         },
@@ -73,7 +73,7 @@ fn the_state_of_every_release_is_read_correctly() {
             let found = read(dir.path());
             // A silently ignored field would be missing when the state is written again.
             let store = Store::open(dir.path()).unwrap();
-            store.put_assigned(&found.2).unwrap();
+            store.put_assignment(&found.2).unwrap();
             store.put_runner_state(id, &found.3).unwrap();
             let rewritten = pack(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())));
             assert!(rewritten == bytes, "no field is dropped");

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use nomadd_discovery::upstream::ConsulConfig;
+use nomadd_discovery::external_consul::ConsulConfig;
 use nomadd_driver::DriverConfig;
 use nomadd_driver::artifact::ArtifactConfig;
 use nomadd_driver::registry::DriverState;
 use nomadd_model::{Duration, TemplateSettings};
-use nomadd_network::{Bridge, Discovery};
+use nomadd_network::{Bridge, ServiceDiscovery};
 
 use crate::vault::VaultConfig;
 
@@ -67,7 +67,7 @@ pub struct ClientConfig {
     /// The directory of the plugins for dynamic host volumes.
     pub host_volume_plugin_dir: PathBuf,
     /// The agent's listeners for DNS and for Consul's catalog API, as far as tasks use them or need their ports.
-    pub discovery: Discovery,
+    pub discovery: ServiceDiscovery,
     /// How templates are rendered.
     pub template: TemplateSettings,
     /// The limits of downloads.
@@ -279,7 +279,7 @@ impl ClientConfig {
             host_volumes: BTreeMap::new(),
             host_volumes_dir: data_dir.join("host_volumes"),
             host_volume_plugin_dir: data_dir.join("host_volume_plugins"),
-            discovery: Discovery::default(),
+            discovery: ServiceDiscovery::default(),
             template: TemplateSettings::default(),
             artifact: ArtifactConfig::default(),
             vault: Vec::new(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use nomadd_discovery::Cache;
-use nomadd_discovery::upstream::Consul;
-use nomadd_driver::Registry;
+use nomadd_discovery::external_consul::Consul;
+use nomadd_driver::DriverRegistry;
 use nomadd_model::Node;
 use nomadd_network::Networks;
 use nomadd_rpc::Connection;
@@ -42,21 +42,21 @@ pub struct Context {
     /// Threads that prepare task starts, which may block on an unresponsive file system that a job names.
     pub task_start_pool: BlockingPool,
     /// Threads that remove an exited container's files, of which there may be millions.
-    pub cleanup_pool: BlockingPool,
+    pub container_cleanup_pool: BlockingPool,
     /// Threads for API reads, which may block like those of `task_start_pool`.
     pub read_pool: BlockingPool,
     /// Threads for incoming disk migrations, so that starts do not wait for them.
-    pub import_pool: BlockingPool,
+    pub migration_and_gc_pool: BlockingPool,
     /// Threads for outgoing disk migrations, so that two nodes that migrate to each other cannot deadlock.
     pub migration_export_pool: BlockingPool,
     /// Threads that remove allocation directories, which can take minutes.
-    pub removal_pool: BlockingPool,
+    pub dir_removal_pool: BlockingPool,
     /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
     /// Runs processes.
     pub supervisor: Arc<dyn Supervisor>,
     /// The task drivers.
-    pub drivers: Registry,
+    pub drivers: DriverRegistry,
     /// The networks of allocations.
     pub networks: Networks,
     /// The local state.
@@ -104,7 +104,7 @@ pub struct ContextParts {
     /// Runs processes.
     pub supervisor: Arc<dyn Supervisor>,
     /// The task drivers.
-    pub drivers: Registry,
+    pub drivers: DriverRegistry,
     /// The networks of allocations.
     pub networks: Networks,
     /// The local state.
@@ -147,14 +147,14 @@ impl Context {
             consul,
         } = parts;
         let host_environment = host_environment(&config, std::env::vars_os());
-        let (file_io_pool, import_pool) =
+        let (file_io_pool, migration_import_pool) =
             (BlockingPool::with_threads(FILE_THREADS), BlockingPool::with_threads(TRANSFER_THREADS));
-        let (task_start_pool, cleanup_pool, read_pool) = (
+        let (task_start_pool, container_cleanup_pool, read_pool) = (
             BlockingPool::with_threads(START_THREADS),
             BlockingPool::with_threads(START_THREADS),
             BlockingPool::with_threads(FILE_THREADS),
         );
-        let (removal_pool, migration_export_pool) =
+        let (dir_removal_pool, migration_export_pool) =
             (BlockingPool::with_threads(TRANSFER_THREADS), BlockingPool::with_threads(TRANSFER_THREADS));
         let updates = UpdateQueue::default();
         let catalog = crate::catalog::cache(node.clone(), consul.as_ref(), runtime.clone());
@@ -164,11 +164,11 @@ impl Context {
             runtime,
             file_io_pool,
             task_start_pool,
-            cleanup_pool,
+            container_cleanup_pool,
             read_pool,
-            import_pool,
+            migration_and_gc_pool: migration_import_pool,
             migration_export_pool,
-            removal_pool,
+            dir_removal_pool,
             connection,
             supervisor,
             drivers,

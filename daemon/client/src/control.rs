@@ -29,7 +29,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 impl Client {
     /// Reports to the servers, with a short timeout, that this agent is stopping gracefully and will come back.
     pub async fn announce_stop(&self, connection: &dyn Connection) {
-        crate::sync::report_stopping(&self.0, connection).await;
+        crate::server_sync::report_stopping(&self.0, connection).await;
     }
 
     /// Keeps the control stream open for as long as the client runs.
@@ -76,7 +76,7 @@ async fn control_loop(inner: Arc<ClientInner>, connection: Arc<dyn Connection>, 
                 // make the node look alive.
                 tokio::select! {
                     () = serving => {}
-                    () = crate::sync::wait_until_displaced(&inner) => {}
+                    () = crate::server_sync::wait_for_id_takeover(&inner) => {}
                 }
             }
             Err(error) => tracing::debug!(%error, "cannot open this node's control stream; retrying"),

@@ -57,7 +57,7 @@ pub enum DirAccess {
     /// All tasks are isolated and use mounts.
     Mounts,
     /// All tasks use host paths and run as one user.
-    Host,
+    HostPaths,
     /// Some tasks use host paths, and the tasks run as different users.
     SeveralUsers,
 }
@@ -103,7 +103,7 @@ impl AllocationDirectory {
         self.root.join("alloc")
     }
     /// `alloc/logs`.
-    pub fn logs(&self) -> PathBuf {
+    pub fn logs_dir(&self) -> PathBuf {
         self.root.join("alloc/logs")
     }
     /// The directories of a task.
@@ -118,7 +118,7 @@ impl AllocationDirectory {
         // The sticky bit protects a single user's files. Several users may need to replace each other's files.
         let (root_mode, shared_mode) = match access {
             DirAccess::Mounts => (0o700, 0o777),
-            DirAccess::Host => (0o711, 0o1777),
+            DirAccess::HostPaths => (0o711, 0o1777),
             DirAccess::SeveralUsers => (0o711, 0o777),
         };
         create_directory(&self.root, root_mode, Parents::Create)?;
@@ -132,7 +132,7 @@ impl AllocationDirectory {
     }
 
     /// Creates a task's directory without its subdirectories.
-    pub fn build_task_root(&self, name: &str) -> Result<(), DirectoryError> {
+    pub fn create_task_root(&self, name: &str) -> Result<(), DirectoryError> {
         if !is_valid_task_name(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
         }
@@ -141,7 +141,7 @@ impl AllocationDirectory {
 
     /// Creates a task's directories, owned by root until `chown_task_dirs`. `secrets_mb` is the size of the secrets
     /// tmpfs.
-    pub fn build_task(&self, name: &str, secrets_mb: i64) -> Result<TaskDirectory, DirectoryError> {
+    pub fn create_task_dirs(&self, name: &str, secrets_mb: i64) -> Result<TaskDirectory, DirectoryError> {
         if !is_valid_task_name(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
         }
@@ -354,17 +354,17 @@ mod tests {
             DirectoryOwner::User { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
         for (number, access, owner, expected) in [
             (1, DirAccess::Mounts, DirectoryOwner::Container, "700 777 777 777 777 700 777 1777 777 777"),
-            (2, DirAccess::Host, current_user, "711 1777 1777 1777 1777 755 755 1777 700 700"),
+            (2, DirAccess::HostPaths, current_user, "711 1777 1777 1777 1777 755 755 1777 700 700"),
             (3, DirAccess::SeveralUsers, current_user, "711 777 777 777 777 755 755 1777 700 700"),
         ] {
             let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([number; 16]));
             // A disk migration leaves the directory like this.
             fs::create_dir(directory.root()).unwrap();
             directory.build(access).unwrap();
-            directory.build_task("web", 2).unwrap();
+            directory.create_task_dirs("web", 2).unwrap();
             assert_eq!(modes(&directory, PATHS)[5..], ["700", "700", "1777", "700", "700"]);
             directory.chown_task_dirs("web", owner).unwrap();
-            directory.build_task("web", 2).unwrap();
+            directory.create_task_dirs("web", 2).unwrap();
             assert_eq!(modes(&directory, PATHS).join(" "), expected);
             fs::write(directory.root().join("web/secrets/token"), "x").unwrap();
             directory.destroy().unwrap();
@@ -377,8 +377,8 @@ mod tests {
     fn data_mounted_by_a_task_is_not_deleted() {
         let dir = TempDir::new("alloc dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([5; 16]));
-        directory.build(DirAccess::Host).unwrap();
-        let local = directory.build_task("web", 1).unwrap().local;
+        directory.build(DirAccess::HostPaths).unwrap();
+        let local = directory.create_task_dirs("web", 1).unwrap().local;
         let external_dir = dir.path().join("share");
         fs::create_dir_all(external_dir.join("inner")).unwrap();
         fs::write(external_dir.join("inner/file"), "x").unwrap();
@@ -409,7 +409,7 @@ mod tests {
     fn deeply_nested_directories_are_removed() {
         let dir = TempDir::new("deep");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([6; 16]));
-        directory.build(DirAccess::Host).unwrap();
+        directory.build(DirAccess::HostPaths).unwrap();
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
         let mut current = openat(CWD, directory.shared_dir(), flags, Mode::empty()).unwrap();
         // Deep enough to overflow the stack of a recursive removal.
@@ -425,8 +425,8 @@ mod tests {
     fn chown_does_not_follow_a_tasks_symlink() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([4; 16]));
-        directory.build(DirAccess::Host).unwrap();
-        directory.build_task("web", 1).unwrap();
+        directory.build(DirAccess::HostPaths).unwrap();
+        directory.create_task_dirs("web", 1).unwrap();
         let (local, other) = (directory.task("web").local, dir.path().join("other"));
         fs::create_dir(&other).unwrap();
         fs::remove_dir(&local).unwrap();
@@ -443,9 +443,9 @@ mod tests {
     fn rejects_task_names_that_escape_the_directory() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([2; 16]));
-        directory.build(DirAccess::Host).unwrap();
+        directory.build(DirAccess::HostPaths).unwrap();
         for name in ["", ".", "..", "../x", "a/b", "alloc", "a\0b"] {
-            assert!(matches!(directory.build_task(name, 1), Err(DirectoryError::TaskName(_))), "{name:?}");
+            assert!(matches!(directory.create_task_dirs(name, 1), Err(DirectoryError::TaskName(_))), "{name:?}");
         }
     }
 
@@ -453,8 +453,8 @@ mod tests {
     fn symlink_in_place_of_a_directory_is_not_followed() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([3; 16]));
-        directory.build(DirAccess::Host).unwrap();
+        directory.build(DirAccess::HostPaths).unwrap();
         std::os::unix::fs::symlink("/tmp", directory.root().join("web")).unwrap();
-        assert!(matches!(directory.build_task("web", 1), Err(DirectoryError::System { .. })));
+        assert!(matches!(directory.create_task_dirs("web", 1), Err(DirectoryError::System { .. })));
     }
 }

@@ -176,12 +176,12 @@ impl Environment {
     }
 
     /// Interpolates a driver's configuration. As in Nomad, every string in it is evaluated as a template again.
-    pub fn interpolate_value(&self, value: &Value) -> Value {
+    pub fn interpolate_json(&self, value: &Value) -> Value {
         match value {
             Value::String(text) => Value::String(self.render(text)),
-            Value::Array(items) => Value::Array(items.iter().map(|item| self.interpolate_value(item)).collect()),
+            Value::Array(items) => Value::Array(items.iter().map(|item| self.interpolate_json(item)).collect()),
             Value::Object(map) => {
-                let entries = map.iter().map(|(key, value)| (self.render(key), self.interpolate_value(value)));
+                let entries = map.iter().map(|(key, value)| (self.render(key), self.interpolate_json(value)));
                 Value::Object(entries.collect())
             }
             other => other.clone(),
@@ -248,7 +248,7 @@ fn builtin_variables(inputs: &EnvironmentInputs<'_>) -> BTreeMap<String, String>
         set("NOMAD_MEMORY_MAX_LIMIT", &positive(task_resources.memory.memory_max_mb));
         set("NOMAD_CPU_LIMIT", &positive(task_resources.cpu.cpu_shares));
         // Set even without reserved cores, as scripts under `set -u` expect.
-        variables.insert("NOMAD_CPU_CORES".to_owned(), core_list(&task_resources.cpu.reserved_cores));
+        variables.insert("NOMAD_CPU_CORES".to_owned(), format_core_list(&task_resources.cpu.reserved_cores));
     }
     let mapped_ports = port_map(&Value::Object(task.config.clone()));
     for (name, allocated) in &resources.tasks {
@@ -348,7 +348,7 @@ fn alloc_index(name: &str) -> &str {
 }
 
 /// Cores as a list with ranges: `0-2,7`.
-pub fn core_list(cores: &[u16]) -> String {
+pub fn format_core_list(cores: &[u16]) -> String {
     let mut sorted = cores.to_vec();
     sorted.sort_unstable();
     sorted.dedup();
@@ -587,7 +587,7 @@ mod tests {
             "args": ["${NOMAD_DC} dc1", "$${x} %{y} %{z} ${nope}", 5],
             "labels": { "${NOMAD_DC}": "%{dc1}" },
         });
-        assert_eq!(environment.interpolate_value(&config), expected);
+        assert_eq!(environment.interpolate_json(&config), expected);
         assert_eq!(environment.interpolate("$${NOMAD_DC}"), "$dc1", "other strings are not templates");
     }
 

@@ -39,9 +39,9 @@ pub enum ExecError {
 
 impl Client {
     /// The command of a task's action in the allocation's version of the job, for [`Self::exec`].
-    pub fn action(&self, id: AllocationId, task: &str, name: &str) -> Result<Vec<String>, ExecError> {
-        let assigned = self.allocation(id).ok_or(ExecError::UnknownAllocation(id))?;
-        let task_spec = find_task(&assigned, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
+    pub fn action_command(&self, id: AllocationId, task: &str, name: &str) -> Result<Vec<String>, ExecError> {
+        let assignment = self.allocation(id).ok_or(ExecError::UnknownAllocation(id))?;
+        let task_spec = find_task(&assignment, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
         let action = task_spec.actions.iter().find(|action| action.name == name);
         let action =
             action.ok_or_else(|| ExecError::UnknownAction { action: name.to_owned(), task: task.to_owned() })?;
@@ -57,17 +57,17 @@ impl Client {
         argv: Vec<String>,
         terminal: Option<TerminalSize>,
     ) -> Result<ExecSession, ExecError> {
-        let shared = self.0.shared_alloc(id).map_err(|_| ExecError::UnknownAllocation(id))?;
-        shared.wait_for_adoption().await;
+        let shared_state = self.0.shared_alloc(id).map_err(|_| ExecError::UnknownAllocation(id))?;
+        shared_state.wait_for_adoption().await;
         let handle = {
-            let view = shared.lock();
-            view.task(task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
-            view.running.get(task).ok_or_else(|| ExecError::NotRunning(task.to_owned()))?.handle.clone()
+            let locked_state = shared_state.lock();
+            locked_state.task(task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
+            locked_state.running.get(task).ok_or_else(|| ExecError::NotRunning(task.to_owned()))?.handle.clone()
         };
         if argv.first().is_none_or(String::is_empty) {
             return Err(ExecError::NoCommand);
         }
-        let request = task_env::exec_request(&self.0.context, &shared, task, argv);
+        let request = task_env::exec_request(&self.0.context, &shared_state, task, argv);
         let mut request = request.ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
         if terminal.is_some() {
             request.env.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());

@@ -19,7 +19,7 @@ pub(crate) mod storage;
 mod supervision;
 mod volumes;
 
-use nomadd_driver::Registry;
+use nomadd_driver::DriverRegistry;
 use nomadd_model::{
     FEATURES_ATTRIBUTE, Feature, MAX_KILL_TIMEOUT_ATTRIBUTE, Node, NodeId, NodeStatus, SharedStr, Time,
 };
@@ -58,7 +58,7 @@ pub enum FingerprintError {
 /// Fingerprints the node for its first registration. Host volumes are probed separately, because that can be slow.
 pub fn fingerprint_node(
     config: &ClientConfig,
-    drivers: &Registry,
+    drivers: &DriverRegistry,
     id: NodeId,
     now: Time,
 ) -> Result<Node, FingerprintError> {
@@ -122,7 +122,7 @@ mod tests {
     use crate::config::Reserved;
 
     fn fingerprint(config: &ClientConfig) -> Result<Node, FingerprintError> {
-        let drivers = Registry::new(&DriverConfig::default()).unwrap();
+        let drivers = DriverRegistry::new(&DriverConfig::default()).unwrap();
         fingerprint_node(config, &drivers, NodeId::from_random([1; 16]), Time(5))
     }
 

@@ -23,7 +23,7 @@ use crate::client::{self, Client};
 
 pub use follow::FileStream;
 pub use logs::LogStream;
-pub use nomadd_supervisor::logs::Stream;
+pub use nomadd_supervisor::logs::OutputStream;
 
 /// The size of one read, and the maximum size of a frame, which is one message of a file or log stream.
 pub const CHUNK_BYTES: usize = 64 << 10;
@@ -155,26 +155,29 @@ pub enum FollowMode {
 /// The files of one allocation.
 #[derive(Clone, Debug)]
 pub struct AllocationFiles {
-    shared: Arc<SharedAllocState>,
+    shared_state: Arc<SharedAllocState>,
     read_pool: BlockingPool,
 }
 
 impl Client {
     /// The files of an allocation, which may be terminal.
     pub fn files(&self, id: AllocationId) -> Result<AllocationFiles, FsError> {
-        let shared = self.0.shared_alloc(id).map_err(|_| FsError::UnknownAllocation(id))?;
-        Ok(AllocationFiles { shared, read_pool: self.0.context.read_pool.clone() })
+        let shared_state = self.0.shared_alloc(id).map_err(|_| FsError::UnknownAllocation(id))?;
+        Ok(AllocationFiles { shared_state, read_pool: self.0.context.read_pool.clone() })
     }
 
     /// The allocation's ephemeral disk as a tar stream, which ends with an error if it is interrupted. Waits until no
     /// task runs, because a failed allocation can have tasks that still write.
-    pub async fn snapshot(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
+    pub async fn ephemeral_disk_archive(
+        &self,
+        id: AllocationId,
+    ) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
         let files = self.files(id)?;
         let predecessor_chain = client::predecessors(&self.0.lock_allocations(), id);
-        files.shared.runner_inbox.closed().await;
+        files.shared_state.runner_inbox.closed().await;
         // If the allocation never started, its predecessor (the allocation that it replaces) has the files.
         let previous_id =
-            predecessor_chain.last().map(|(alloc, _)| alloc.lock().assigned.allocation.previous_allocation);
+            predecessor_chain.last().map(|(alloc, _)| alloc.lock().assignment.allocation.previous_allocation);
         let remote_id = previous_id.filter(|previous_id| previous_id.is_some());
         let source_alloc = predecessor_chain.into_iter().find(|(alloc, _)| alloc.lock().has_directories);
         let (source_alloc, file_guard) =
@@ -192,10 +195,10 @@ impl Client {
     /// Waits until no disk migration from this node is running or expected, because they need this agent. A running one
     /// has a *hold* on the files, which prevents their removal.
     pub async fn wait_for_migrations(&self) {
-        let is_released = |shared: &Arc<SharedAllocState>| {
+        let is_released = |shared_state: &Arc<SharedAllocState>| {
             let now = self.0.context.runtime.clock.now();
-            !shared.has_file_holds()
-                && !shared.lock().has_recently_retained_disk(|disk| disk.migrate, MIGRATION_GRACE, now)
+            !shared_state.has_file_holds()
+                && !shared_state.lock().has_recently_retained_disk(|disk| disk.migrate, MIGRATION_GRACE, now)
         };
         while !self.0.lock_allocations().values().all(is_released) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -205,12 +208,12 @@ impl Client {
 
 impl AllocationFiles {
     fn task_names(&self) -> Vec<String> {
-        let view = self.shared.lock();
+        let view = self.shared_state.lock();
         let group = view.job_and_group();
         group.map(|(_, group)| group.tasks.iter().map(|task| task.name.to_string()).collect()).unwrap_or_default()
     }
     fn root(&self) -> confined::ConfinedRoot {
-        confined::ConfinedRoot::new(self.shared.directory.root(), self.task_names())
+        confined::ConfinedRoot::new(self.shared_state.directory.root(), self.task_names())
     }
 
     async fn run_blocking<T: Send + 'static>(
@@ -266,13 +269,13 @@ impl AllocationFiles {
     pub async fn logs(
         &self,
         task: &str,
-        stream: Stream,
+        stream: OutputStream,
         origin: OffsetOrigin,
         offset: i64,
         follow: FollowMode,
     ) -> Result<LogStream, FsError> {
         {
-            let view = self.shared.lock();
+            let view = self.shared_state.lock();
             if view.task(task).is_none() {
                 return Err(FsError::UnknownTask(task.to_owned()));
             }
@@ -289,7 +292,7 @@ impl AllocationFiles {
 
     /// Whether a task is dead, so that its logs no longer grow.
     fn is_task_dead(&self, task: &str) -> bool {
-        let view = self.shared.lock();
+        let view = self.shared_state.lock();
         view.terminated_at.is_some()
             || view.client_state.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Dead)
     }

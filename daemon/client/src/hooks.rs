@@ -12,8 +12,8 @@ mod retry;
 pub mod task;
 mod task_files;
 
-pub use alloc::{AllocHook, AllocOrigin, PostrunReason};
+pub use alloc::{AllocHook, PostrunReason, PrerunReason};
 pub use handle::{AllocHandle, BackgroundTask, MountedVolume, RestartKind, ScriptError, ScriptOutput, TaskHandle};
-pub use task::{TaskHook, TaskOrigin, TaskStart};
+pub use task::{PrestartOutput, PrestartReason, TaskHook};
 
 pub use crate::allocation::task::StartFailure;

@@ -10,14 +10,14 @@ use nomadd_rpc::Connection;
 
 use crate::allocation::shared::{RunnerMessage, SharedAllocState};
 use crate::client::Client;
-use crate::sync;
+use crate::server_sync;
 
 /// How long to wait until the final task states are reported.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checks for pending updates.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often an allocation is checked for stuck processes: those that were killed but are blocked in the kernel.
-const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The message of the node event.
 const HOST_SHUTDOWN_EVENT: &str = "Host shuts down";
@@ -30,7 +30,7 @@ impl Client {
         inner.host_shutdown.store(true, Ordering::Release);
         // The next heartbeat stops further placements on this node.
         inner.heartbeat_now.notify_one();
-        sync::report_event(inner, connection, HOST_SHUTDOWN_EVENT).await;
+        server_sync::report_event(inner, connection, HOST_SHUTDOWN_EVENT).await;
         for phase in inner.shutdown_phases() {
             suspend_all(&phase).await;
         }
@@ -57,7 +57,7 @@ async fn suspend_all(allocations: &[Arc<SharedAllocState>]) {
         drop(alloc_state.runner_inbox.send(RunnerMessage::HostShutdown).await);
     }
     for alloc_state in allocations {
-        while tokio::time::timeout(HANG_CHECK_INTERVAL, alloc_state.runner_inbox.closed()).await.is_err() {
+        while tokio::time::timeout(STUCK_CHECK_INTERVAL, alloc_state.runner_inbox.closed()).await.is_err() {
             if alloc_state.lock().is_stuck() {
                 tracing::warn!(id = %alloc_state.id, "processes of an allocation are blocked in the kernel; continuing the shutdown without them");
                 break;

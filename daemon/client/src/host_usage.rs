@@ -8,7 +8,7 @@ use nomadd_model::HostCPUStats;
 
 /// The previous sample of the CPU times.
 #[derive(Debug)]
-pub struct HostUsage(Mutex<Sample>);
+pub struct HostCpuSampler(Mutex<Sample>);
 
 #[derive(Clone, Debug)]
 struct Sample {
@@ -30,7 +30,7 @@ struct CpuTimes {
 /// The kernel counts in hundredths of a second, so shorter intervals are meaningless.
 const MIN_SAMPLE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
-impl HostUsage {
+impl HostCpuSampler {
     /// Takes the first sample.
     pub fn new() -> Self {
         let cores = parse_cpu_times(&read_or_empty("/proc/stat"));

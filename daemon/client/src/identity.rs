@@ -47,10 +47,10 @@ const FORMAT_HEADER: &str = "nomadd-node-1";
 
 /// An exclusive lock on the state directory.
 #[derive(Debug)]
-pub struct StateLock(#[expect(dead_code, reason = "the lock lives as long as the descriptor")] File);
+pub struct StateDirectoryLock(#[expect(dead_code, reason = "the lock lives as long as the descriptor")] File);
 
 /// Locks the state directory, and reads or generates the node's identity.
-pub fn open(state_dir: &Path) -> Result<(Identity, StateLock), IdentityError> {
+pub fn open(state_dir: &Path) -> Result<(Identity, StateDirectoryLock), IdentityError> {
     let io_error = |operation, path: &Path| {
         let path = path.to_owned();
         move |source| IdentityError::Io { operation, path, source }
@@ -80,7 +80,7 @@ pub fn open(state_dir: &Path) -> Result<(Identity, StateLock), IdentityError> {
         }
         Err(source) => return Err(io_error("open", &path)(source)),
     };
-    Ok((identity, StateLock(lock)))
+    Ok((identity, StateDirectoryLock(lock)))
 }
 
 fn generate() -> Result<Identity, IdentityError> {

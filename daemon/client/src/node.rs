@@ -50,11 +50,11 @@ impl NodeHandle {
     }
 
     /// Whether a task of the allocation is running on this node or may still start. It is false once `postrun` begins.
-    pub fn is_active(&self, allocation: AllocationId) -> bool {
+    pub fn is_allocation_active(&self, allocation: AllocationId) -> bool {
         self.active_allocations.lock().unwrap_or_else(PoisonError::into_inner).contains(&allocation)
     }
 
-    pub(crate) fn set_active(&self, allocation: AllocationId, is_active: bool) {
+    pub(crate) fn set_allocation_active(&self, allocation: AllocationId, is_active: bool) {
         let mut active = self.active_allocations.lock().unwrap_or_else(PoisonError::into_inner);
         if is_active {
             active.insert(allocation);

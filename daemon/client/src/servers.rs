@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
     Connection, Dial, Method, Reachability, RpcError, ServerHelloRequest, ServerHelloResponse, Tunnel, TunnelHello,
-    Updates,
+    UpdateStream,
 };
 use nomadd_runtime::{Runtime, TaskKind};
 use tokio::sync::{mpsc, watch};
@@ -62,12 +62,12 @@ struct ListState {
     /// Whether an operator has set the list. The configured addresses are then unused until the next start.
     set_by_operator: bool,
     /// The server in the same process. It is used exclusively, even if it fails, or not at all.
-    local: Option<String>,
+    local_server: Option<String>,
 }
 
 impl ListState {
     fn uses_local_server(&self) -> bool {
-        self.local.is_some() && self.known.first() == self.local.as_ref()
+        self.local_server.is_some() && self.known.first() == self.local_server.as_ref()
     }
 }
 
@@ -127,7 +127,7 @@ impl ServerList {
 
     /// Uses only the server in the same process until other servers are set, and never after that.
     pub fn use_only_local(&self, local: &str) {
-        self.lock().local = Some(local.to_owned());
+        self.lock().local_server = Some(local.to_owned());
         self.set(vec![local.to_owned()]);
     }
 
@@ -297,7 +297,7 @@ impl ServerList {
         let current = list.known.first().cloned();
         // The server in use may be listed under another name; keep it while it responds.
         let mut known: Vec<String> = current.into_iter().collect();
-        let is_other = |rpc: &String| !known.contains(rpc) && list.local.as_ref() != Some(rpc);
+        let is_other = |rpc: &String| !known.contains(rpc) && list.local_server.as_ref() != Some(rpc);
         let mut others: Vec<String> = reported.into_iter().filter(is_other).collect();
         shuffle(&mut others, &self.0.runtime);
         known.extend(others);
@@ -331,7 +331,7 @@ impl Connection for ServerList {
     }
 
     /// The subscription ends when the server in use changes, so that the caller subscribes to the new one.
-    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
+    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<UpdateStream, RpcError> {
         let mut changes = self.0.changes.subscribe();
         changes.mark_unchanged();
         let (address, connection) = self.connection()?;
@@ -361,7 +361,7 @@ impl Connection for ServerList {
             // The server closed the stream or is unreachable.
             servers.mark_failed(&address);
         });
-        Ok(Updates::new(receiver))
+        Ok(UpdateStream::new(receiver))
     }
 
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError> {
@@ -414,10 +414,10 @@ mod tests {
                 _ => self.1.clone().into_bytes(),
             })
         }
-        async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<Updates, RpcError> {
+        async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<UpdateStream, RpcError> {
             let (sender, receiver) = mpsc::channel(1);
             std::mem::forget(sender);
-            Ok(Updates::new(receiver))
+            Ok(UpdateStream::new(receiver))
         }
         async fn tunnel(&self, _: TunnelHello) -> Result<Tunnel, RpcError> {
             Err(RpcError::Unreachable)

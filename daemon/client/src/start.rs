@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nomadd_discovery::upstream::{Consul, SetupError};
-use nomadd_driver::Registry;
+use nomadd_discovery::external_consul::{Consul, SetupError};
+use nomadd_driver::DriverRegistry;
 use nomadd_network::Networks;
 use nomadd_rpc::Connection;
 use nomadd_runtime::{Runtime, TaskKind};
@@ -17,16 +17,16 @@ use crate::allocation::network;
 use crate::allocation::runner::RunnerOrigin;
 use crate::client::{Client, ClientInner};
 use crate::config::{ClientConfig, images_dir};
-use crate::contact::ServerContact;
 use crate::context::{Context, ContextParts};
 use crate::fingerprint::{self, ProbedVolumes};
 use crate::identity::{self, IdentityError};
 use crate::metadata::DynamicMetadata;
 use crate::node::NodeHandle;
+use crate::server_contact::ServerContact;
 use crate::storage::{Storage, StorageError};
 use crate::store::{Store, StoreError, StoredAllocation};
 use crate::vault::Vault;
-use crate::{gc, services, sync};
+use crate::{gc, server_sync, services};
 
 /// Why a client does not start.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,7 @@ impl Client {
         connection: Arc<dyn Connection>,
         runtime: Runtime,
     ) -> Result<Self, StartError> {
-        let supervisor_config = nomadd_supervisor::Config {
+        let supervisor_config = nomadd_supervisor::SupervisorConfig {
             cgroup_parent: config.cgroup_parent.clone(),
             executor: config.executor_binary.clone(),
             rlimits: config.task_rlimits.clone(),
@@ -97,9 +97,9 @@ impl Client {
             .map_err(|source| StartError::AllocDir { path: config.alloc_dir.clone(), source })?;
         let mut driver_config = config.drivers.clone();
         driver_config.image_dir.get_or_insert_with(|| images_dir(&config.alloc_dir));
-        let drivers = Registry::new(&driver_config)?;
+        let drivers = DriverRegistry::new(&driver_config)?;
         let mut node = fingerprint::fingerprint_node(&config, &drivers, identity.id, runtime.clock.now())?;
-        fingerprint::supervision(&mut node, supervisor.enforcement());
+        fingerprint::supervision(&mut node, supervisor.enforced_limits());
         let ProbedVolumes { available, pending } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
         node.host_volumes = available;
         let stored = store.restore()?;
@@ -130,14 +130,14 @@ impl Client {
         let task_ids: Vec<TaskHandleId> = task_ids.collect();
         let cleanup_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
-        // interrupts it, the restarted agent finishes it. It borrows `import_pool`, the threads for incoming disk
+        // interrupts it, the restarted agent finishes it. It borrows `migration_and_gc_pool`, the threads for incoming disk
         // migrations.
         let remove_orphans = move || {
             cleanup_context.drivers.remove_orphans(&task_ids, |allocation| {
                 belongs_to_other_agent(&cleanup_context.config.alloc_dir, allocation)
             });
         };
-        drop(context.import_pool.run(remove_orphans).await);
+        drop(context.migration_and_gc_pool.run(remove_orphans).await);
         let contact = ServerContact::from_stored(context.store.last_server_contact()?);
         let inner = Arc::new(ClientInner::new(context, contact, lock));
         let stored_ids: BTreeSet<String> = stored.iter().map(|allocation| allocation.id().to_string()).collect();
@@ -164,11 +164,11 @@ impl Client {
             tasks.spawn(TaskKind::ClientLoop, services::consul::sync_loop(Arc::clone(&inner), consul));
         }
         inner.offer_pending_volumes(pending, 0);
-        tasks.spawn(TaskKind::ClientLoop, sync::heartbeat_loop(Arc::clone(&inner), Arc::clone(&connection)));
-        tasks.spawn(TaskKind::ClientStream, sync::alloc_watch_loop(Arc::clone(&inner), Arc::clone(&connection)));
-        tasks.spawn(TaskKind::ClientStream, sync::alloc_sync_loop(Arc::clone(&inner), connection));
-        tasks.spawn(TaskKind::ClientLoop, sync::disconnect_loop(Arc::clone(&inner)));
-        tasks.spawn(TaskKind::Background, sync::persist_contact_loop(Arc::clone(&inner)));
+        tasks.spawn(TaskKind::ClientLoop, server_sync::heartbeat_loop(Arc::clone(&inner), Arc::clone(&connection)));
+        tasks.spawn(TaskKind::ClientStream, server_sync::alloc_watch_loop(Arc::clone(&inner), Arc::clone(&connection)));
+        tasks.spawn(TaskKind::ClientStream, server_sync::alloc_sync_loop(Arc::clone(&inner), connection));
+        tasks.spawn(TaskKind::ClientLoop, server_sync::disconnect_loop(Arc::clone(&inner)));
+        tasks.spawn(TaskKind::Background, server_sync::persist_contact_loop(Arc::clone(&inner)));
         tasks.spawn(TaskKind::Background, gc::gc_loop(Arc::clone(&inner)));
         Ok(Self(inner))
     }
@@ -177,8 +177,8 @@ impl Client {
 impl ClientInner {
     async fn restore(self: &Arc<Self>, stored: StoredAllocation) {
         match stored {
-            StoredAllocation::Intact(assigned, runner_state) => {
-                self.spawn_runner(*assigned, RunnerOrigin::Restored(runner_state))
+            StoredAllocation::Intact(assignment, runner_state) => {
+                self.spawn_runner(*assignment, RunnerOrigin::Restored(runner_state))
             }
             StoredAllocation::Corrupt(id) => {
                 tracing::warn!(%id, "the state of an allocation is unreadable; cleaning up the allocation");
@@ -189,7 +189,7 @@ impl ClientInner {
                     self.context.supervisor.remove_leftovers(&task, &directory).await;
                     let context = Arc::clone(&self.context);
                     // If a shutdown interrupts this, the next agent finishes it.
-                    drop(self.context.cleanup_pool.run(move || context.drivers.destroy_task(&task)).await);
+                    drop(self.context.container_cleanup_pool.run(move || context.drivers.destroy_task(&task)).await);
                 }
                 if let Err(error) = self.context.store.remove(id) {
                     tracing::error!(%id, %error, "cannot remove the state of an allocation");
@@ -201,9 +201,9 @@ impl ClientInner {
 
 /// The manager of allocation networks. A missing executor binary is reported when a network is first set up.
 fn build_networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
-    let helper = nomadd_supervisor::executor_program(config.executor_binary.as_deref());
-    let helper = helper.unwrap_or_else(|_| "nomadd-executor".into());
-    let mut network_config = nomadd_network::Config::new(config.state_dir.join("networks"), helper);
+    let executor_program = nomadd_supervisor::executor_program(config.executor_binary.as_deref());
+    let executor_program = executor_program.unwrap_or_else(|_| "nomadd-executor".into());
+    let mut network_config = nomadd_network::Config::new(config.state_dir.join("networks"), executor_program);
     network_config.plugin_dirs.clone_from(&config.network.plugin_dirs);
     network_config.config_dir.clone_from(&config.network.config_dir);
     network_config.bridge.clone_from(&config.network.bridge);

@@ -62,13 +62,13 @@ fn mounted_disk_stats(mounts: &str) -> Vec<HostDiskStats> {
 
 impl Client {
     /// The host's resource usage.
-    pub async fn stats(&self) -> HostStats {
+    pub async fn host_stats(&self) -> HostStats {
         let inner = std::sync::Arc::clone(&self.0);
         let read = self.0.context.read_pool.run(move || {
             let node = inner.context.node();
             let cores = node.node_resources.cpu.total_cpu_cores.max(1);
-            let mhz = node.node_resources.cpu.cpu_shares as f64 / cores as f64;
-            let cpu = inner.host_usage.sample_cores(mhz);
+            let mhz_per_core = node.node_resources.cpu.cpu_shares as f64 / cores as f64;
+            let cpu = inner.host_usage.sample_cores(mhz_per_core);
             let uptime = read_or_empty("/proc/uptime");
             let uptime = uptime.split(['.', ' ']).next().and_then(|seconds| seconds.parse().ok()).unwrap_or(0);
             let mounts = read_or_empty("/proc/self/mounts");
@@ -104,36 +104,38 @@ impl Client {
             }
             let selected =
                 locked_state.running.iter().filter(|(name, _)| task.is_none_or(|task| task == name.as_str()));
-            selected.map(|(name, running)| (name.clone(), running.handle.clone(), running.usage.clone())).collect()
+            selected
+                .map(|(name, running)| (name.clone(), running.handle.clone(), running.previous_usage.clone()))
+                .collect()
         };
         let node = self.node();
         let cores = node.node_resources.cpu.total_cpu_cores.max(1);
-        let mhz = node.node_resources.cpu.cpu_shares as f64 / cores as f64;
+        let mhz_per_core = node.node_resources.cpu.cpu_shares as f64 / cores as f64;
         let clock = &self.0.context.runtime.clock;
-        let mut usage = AllocResourceUsage { timestamp: clock.now().0, ..AllocResourceUsage::default() };
+        let mut previous_usage = AllocResourceUsage { timestamp: clock.now().0, ..AllocResourceUsage::default() };
         let mut sum = ResourceUsage::default();
         for (name, handle, previous) in running {
             // Skip a task that has just exited.
             let Ok(current) = handle.stats().await else { continue };
             let age = clock.now().since(handle.started_at()).to_std();
-            let task_stats = task_usage(&current, previous.as_ref(), age, mhz);
+            let task_stats = task_usage(&current, previous.as_ref(), age, mhz_per_core);
             add_usage(&mut sum, &task_stats);
             let pids = current.pids.iter().map(|pid| (pid.to_string(), process_usage(*pid))).collect();
             let timestamp = clock.now().0;
-            usage
+            previous_usage
                 .tasks
                 .insert(name.to_string(), TaskResourceUsage { pids, resource_usage: Some(task_stats), timestamp });
-            if let Some(RunningTask { usage, .. }) = alloc_state.lock().running.get_mut(&name) {
-                *usage = Some(current);
+            if let Some(RunningTask { previous_usage, .. }) = alloc_state.lock().running.get_mut(&name) {
+                *previous_usage = Some(current);
             }
         }
-        usage.resource_usage = Some(sum);
-        Ok(usage)
+        previous_usage.resource_usage = Some(sum);
+        Ok(previous_usage)
     }
 }
 
 /// A task's usage in the API's format. Percentages cover the time since the previous sample, or since the task started.
-fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duration, mhz: f64) -> ResourceUsage {
+fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duration, mhz_per_core: f64) -> ResourceUsage {
     let (percent, user, system) = match previous {
         Some(previous) => current.cpu_percent_since(previous),
         None => {
@@ -155,7 +157,7 @@ fn task_usage(current: &Usage, previous: Option<&Usage>, age: std::time::Duratio
             system_mode: system,
             throttled_periods: current.throttled_periods,
             throttled_time: current.throttled_ns,
-            total_ticks: percent / 100.0 * mhz,
+            total_ticks: percent / 100.0 * mhz_per_core,
             user_mode: user,
         }),
         device_stats: Vec::new(),

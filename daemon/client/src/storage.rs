@@ -10,8 +10,8 @@ use std::sync::atomic::AtomicU64;
 use nomadd_model::{VolumeOperation, VolumeOutcome};
 use nomadd_runtime::Runtime;
 pub use nomadd_volume::Error as StorageError;
-use nomadd_volume::csi::{Publisher, Registry, controller};
-use nomadd_volume::host::{HostSettings, HostVolumes};
+use nomadd_volume::csi::{PluginRegistry, Publisher, controller};
+use nomadd_volume::host::{HostVolumeSettings, HostVolumes};
 use tokio::sync::watch;
 
 use crate::config::ClientConfig;
@@ -21,11 +21,11 @@ use crate::node::NodeHandle;
 #[derive(Debug)]
 pub struct Storage {
     pub(crate) node: NodeHandle,
-    pub(crate) publisher: Arc<Publisher>,
+    pub(crate) volume_publisher: Arc<Publisher>,
     runtime: Runtime,
     /// Holds the sockets of CSI plugins and their mounts. It contains no symlinks, like the kernel's list of mounts.
     csi_dir: PathBuf,
-    plugins: Arc<Registry>,
+    plugins: Arc<PluginRegistry>,
     /// The generation of the next CSI plugin instance. Generations number the instances in the order in which they
     /// start.
     generation_counter: AtomicU64,
@@ -33,33 +33,33 @@ pub struct Storage {
     base_dirs_lock: tokio::sync::Mutex<()>,
     host_volumes: HostVolumes,
     /// Whether a restore of each recorded host volume has been attempted since the agent started.
-    host_restored: watch::Sender<bool>,
+    host_volumes_restored: watch::Sender<bool>,
 }
 
 impl Storage {
     /// Restores the node's volumes.
     pub async fn open(config: &ClientConfig, node: NodeHandle, runtime: Runtime) -> Result<Arc<Self>, StorageError> {
         let state_dir = config.state_dir.canonicalize().map_err(StorageError::io("resolve", &config.state_dir))?;
-        let (csi_dir, plugins) = (state_dir.join("csi"), Arc::<Registry>::default());
-        let publisher = Publisher::open(csi_dir.clone(), Arc::clone(&plugins), runtime.tasks.clone()).await?;
-        let host_volumes = HostVolumes::new(HostSettings {
+        let (csi_dir, plugins) = (state_dir.join("csi"), Arc::<PluginRegistry>::default());
+        let volume_publisher = Publisher::open(csi_dir.clone(), Arc::clone(&plugins), runtime.tasks.clone()).await?;
+        let host_volumes = HostVolumes::new(HostVolumeSettings {
             records_dir: state_dir.join("host_volume_records"),
             volumes_dir: config.host_volumes_dir.clone(),
             plugin_dir: config.host_volume_plugin_dir.clone(),
             node_id: node.identity.id.to_string(),
             node_pool: node.get().node_pool.to_string(),
         });
-        let (generation_counter, base_dirs_lock, host_restored) = Default::default();
+        let (generation_counter, base_dirs_lock, host_volumes_restored) = Default::default();
         let storage = Arc::new(Self {
             node,
-            publisher,
+            volume_publisher,
             runtime,
             csi_dir,
             plugins,
             generation_counter,
             base_dirs_lock,
             host_volumes,
-            host_restored,
+            host_volumes_restored,
         });
         storage.start_host_volumes().await?;
         Ok(storage)
@@ -79,12 +79,14 @@ impl Storage {
             }
             Op::Detach { volume, external_node_id } => controller::detach(plugins, &volume, external_node_id).await,
             Op::NodeExpand { volume, alloc_id, usage } => {
-                self.publisher.expand(alloc_id, &volume, &usage).await.map(empty_outcome)
+                self.volume_publisher.expand(alloc_id, &volume, &usage).await.map(empty_outcome)
             }
             // Success frees the claim, which would admit a second writer.
-            Op::NodeUnpublish { alloc_id, .. } if self.node.is_active(alloc_id) => Err(StorageError::InUse(alloc_id)),
+            Op::NodeUnpublish { alloc_id, .. } if self.node.is_allocation_active(alloc_id) => {
+                Err(StorageError::InUse(alloc_id))
+            }
             Op::NodeUnpublish { volume, alloc_id, usage: _ } => {
-                self.publisher.unpublish_volume(alloc_id, &volume).await.map(empty_outcome)
+                self.volume_publisher.unpublish_volume(alloc_id, &volume).await.map(empty_outcome)
             }
             Op::CreateSnapshot { snapshot } => controller::create_snapshot(plugins, snapshot).await,
             Op::DeleteSnapshot { snapshot } => controller::delete_snapshot(plugins, snapshot).await,

@@ -107,7 +107,7 @@ impl StoredAllocation {
     /// The allocation's ID.
     pub fn id(&self) -> AllocationId {
         match self {
-            Self::Intact(assigned, _) => assigned.allocation.id,
+            Self::Intact(assignment, _) => assignment.allocation.id,
             Self::Corrupt(id) => *id,
         }
     }
@@ -141,12 +141,12 @@ impl Store {
     /// allocation that was reported as failed for lack of disk space.
     pub fn create_allocation(
         &self,
-        assigned: &AssignedAllocation,
+        assignment: &AssignedAllocation,
         runner_state: &StoredRunnerState,
     ) -> Result<(), StoreError> {
-        self.create_allocation_directory(assigned.allocation.id)?;
-        self.put_runner_state(assigned.allocation.id, runner_state)?;
-        self.put_assigned(assigned)
+        self.create_allocation_directory(assignment.allocation.id)?;
+        self.put_runner_state(assignment.allocation.id, runner_state)?;
+        self.put_assignment(assignment)
     }
 
     fn create_allocation_directory(&self, id: AllocationId) -> Result<PathBuf, StoreError> {
@@ -155,11 +155,11 @@ impl Store {
     }
 
     /// Persists an assignment.
-    pub fn put_assigned(&self, assigned: &AssignedAllocation) -> Result<(), StoreError> {
+    pub fn put_assignment(&self, assignment: &AssignedAllocation) -> Result<(), StoreError> {
         write(
-            &self.create_allocation_directory(assigned.allocation.id)?,
+            &self.create_allocation_directory(assignment.allocation.id)?,
             ASSIGNMENT_FILE,
-            assigned,
+            assignment,
             Durability::Unsynced,
         )
     }
@@ -253,14 +253,14 @@ impl Store {
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocationId>().ok()) else {
                 continue;
             };
-            let mut assigned = read::<AssignedAllocation>(&entry.path(), ASSIGNMENT_FILE)?;
-            if let Some(job) = assigned.as_mut().and_then(|assigned| assigned.job.as_mut()) {
+            let mut assignment = read::<AssignedAllocation>(&entry.path(), ASSIGNMENT_FILE)?;
+            if let Some(job) = assignment.as_mut().and_then(|assignment| assignment.job.as_mut()) {
                 deduplicate_job(&mut jobs, job);
             }
             let runner_state = read::<StoredRunnerState>(&entry.path(), RUNNER_STATE_FILE)?;
-            stored.push(match assigned {
-                Some(assigned) if assigned.allocation.id == id => {
-                    StoredAllocation::Intact(Box::new(assigned), runner_state.unwrap_or_default())
+            stored.push(match assignment {
+                Some(assignment) if assignment.allocation.id == id => {
+                    StoredAllocation::Intact(Box::new(assignment), runner_state.unwrap_or_default())
                 }
                 _ => StoredAllocation::Corrupt(id),
             });
@@ -280,8 +280,8 @@ impl Store {
     /// The boot ID is written last, so that an interrupted agent detects the reboot again.
     fn persist_boot_id(&self, boot_id: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
         for allocation in stored {
-            if let StoredAllocation::Intact(assigned, runner_state) = allocation {
-                self.put_runner_state(assigned.allocation.id, runner_state)?;
+            if let StoredAllocation::Intact(assignment, runner_state) = allocation {
+                self.put_runner_state(assignment.allocation.id, runner_state)?;
             }
         }
         write(&self.state_dir, BOOT_ID_FILE, &boot_id, Durability::Synced)
@@ -349,8 +349,8 @@ mod tests {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         let id = AllocationId::from_random([1; 16]);
-        let assigned = AssignedAllocation { allocation: Allocation { id, ..Allocation::default() }, job: None };
-        store.put_assigned(&assigned).unwrap();
+        let assignment = AssignedAllocation { allocation: Allocation { id, ..Allocation::default() }, job: None };
+        store.put_assignment(&assignment).unwrap();
         let runner_state = StoredRunnerState { start_time: Time(7), ..StoredRunnerState::default() };
         store.put_runner_state(id, &runner_state).unwrap();
         let corrupt = AllocationId::from_random([2; 16]);
@@ -359,7 +359,7 @@ mod tests {
         let mut stored = store.restore().unwrap();
         stored.sort_by_key(|stored| matches!(stored, StoredAllocation::Corrupt(_)));
         assert!(
-            matches!(&stored[0], StoredAllocation::Intact(stored_assignment, stored_runner_state) if **stored_assignment == assigned && *stored_runner_state == runner_state)
+            matches!(&stored[0], StoredAllocation::Intact(stored_assignment, stored_runner_state) if **stored_assignment == assignment && *stored_runner_state == runner_state)
         );
         assert!(matches!(stored[1], StoredAllocation::Corrupt(id) if id == corrupt));
         store.remove(id).unwrap();
@@ -373,15 +373,15 @@ mod tests {
         let store = Store::open(dir.path()).unwrap();
         let allocation = Allocation { id: AllocationId::from_random([1; 16]), ..Allocation::default() };
         let directory = store.allocation_dir(allocation.id);
-        let assigned = AssignedAllocation { allocation, job: None };
+        let assignment = AssignedAllocation { allocation, job: None };
         for file in [RUNNER_STATE_FILE, ASSIGNMENT_FILE] {
             let obstacle = directory.join(file);
             fs::create_dir_all(&obstacle).unwrap();
-            assert!(store.create_allocation(&assigned, &StoredRunnerState::default()).is_err(), "{file}");
+            assert!(store.create_allocation(&assignment, &StoredRunnerState::default()).is_err(), "{file}");
             fs::remove_dir(obstacle).unwrap();
             assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Corrupt(_)]), "{file}");
         }
-        store.create_allocation(&assigned, &StoredRunnerState::default()).unwrap();
+        store.create_allocation(&assignment, &StoredRunnerState::default()).unwrap();
         assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Intact(..)]));
     }
 
@@ -392,11 +392,11 @@ mod tests {
         for (number, version) in [(1, 7), (2, 7), (3, 8)] {
             let allocation = Allocation { id: AllocationId::from_random([number; 16]), ..Allocation::default() };
             let job = Some(Arc::new(Job { version, ..Job::default() }));
-            store.put_assigned(&AssignedAllocation { allocation, job }).unwrap();
+            store.put_assignment(&AssignedAllocation { allocation, job }).unwrap();
         }
         let restored = store.restore().unwrap();
         let jobs = restored.iter().map(|stored| match stored {
-            StoredAllocation::Intact(assigned, _) => assigned.job.as_ref().unwrap(),
+            StoredAllocation::Intact(assignment, _) => assignment.job.as_ref().unwrap(),
             StoredAllocation::Corrupt(id) => panic!("{id}"),
         });
         let mut reference_counts: Vec<_> = jobs.map(|job| (job.version, Arc::strong_count(job))).collect();
@@ -412,8 +412,8 @@ mod tests {
             let restored = store.restore().unwrap().into_iter();
             let mut found: Vec<_> = restored
                 .map(|stored| match stored {
-                    StoredAllocation::Intact(assigned, runner_state) => {
-                        (assigned.allocation.id, runner_state.suspended)
+                    StoredAllocation::Intact(assignment, runner_state) => {
+                        (assignment.allocation.id, runner_state.suspended)
                     }
                     StoredAllocation::Corrupt(id) => panic!("{id}"),
                 })
@@ -425,7 +425,7 @@ mod tests {
         for (number, phase) in [(1, Phase::Dead), (2, Phase::Running), (3, Phase::Waiting)] {
             let id = AllocationId::from_random([number; 16]);
             let allocation = Allocation { id, ..Allocation::default() };
-            store.put_assigned(&AssignedAllocation { allocation, job: None }).unwrap();
+            store.put_assignment(&AssignedAllocation { allocation, job: None }).unwrap();
             let tasks = [("t".into(), StoredTask { phase, ..StoredTask::default() })].into();
             store.put_runner_state(id, &StoredRunnerState { tasks, ..StoredRunnerState::default() }).unwrap();
         }

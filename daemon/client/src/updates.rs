@@ -3,7 +3,7 @@
 //!
 //! A change of status or health is sent at once, together with everything queued; task events alone wait up to a
 //! second. Changes during a send form the next batch. The queue is bounded by the number of allocations. The allocation
-//! runners fill it, and the `sync` module sends it.
+//! runners fill it, and the `server_sync` module sends it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -68,7 +68,7 @@ impl UpdateQueue {
     }
 
     /// Queues the newest state of an allocation.
-    pub fn put(&self, mut update: AllocationUpdate, urgency: Urgency) {
+    pub fn enqueue(&self, mut update: AllocationUpdate, urgency: Urgency) {
         let mut state = self.lock();
         let (id, sequence) = (update.id, state.next_sequence);
         state.next_sequence += 1;
@@ -186,11 +186,11 @@ mod tests {
     #[tokio::test]
     async fn keeps_the_newest_update_until_it_is_acknowledged() {
         let updates = UpdateQueue::default();
-        updates.put(update(1, ClientStatus::Pending), Urgency::Immediate);
-        updates.put(update(2, ClientStatus::Pending), Urgency::Immediate);
+        updates.enqueue(update(1, ClientStatus::Pending), Urgency::Immediate);
+        updates.enqueue(update(2, ClientStatus::Pending), Urgency::Immediate);
         let first = updates.next_batch().await;
         assert_eq!(first.updates.len(), 2);
-        updates.put(update(1, ClientStatus::Running), Urgency::Immediate);
+        updates.enqueue(update(1, ClientStatus::Running), Urgency::Immediate);
         // The first batch fails: everything is still there, in the order of the last change.
         let second = updates.next_batch().await;
         let seen: Vec<_> = second.updates.iter().map(|update| (update.id, update.client_status)).collect();
@@ -211,7 +211,7 @@ mod tests {
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1));
             let events = vec![event.with_detail(detail::DRIVER_ERROR, "x".repeat(length))];
             let task_states = BTreeMap::from([(SharedStr::from("web"), TaskState { events, ..TaskState::default() })]);
-            updates.put(AllocationUpdate { task_states, ..update(id, ClientStatus::Failed) }, Urgency::Immediate);
+            updates.enqueue(AllocationUpdate { task_states, ..update(id, ClientStatus::Failed) }, Urgency::Immediate);
         }
         let mut counts = Vec::new();
         while updates.queued_count() > 0 {
@@ -241,24 +241,27 @@ mod tests {
     async fn an_informational_update_waits_for_a_second_or_for_an_urgent_one() {
         let updates = UpdateQueue::default();
         let started = tokio::time::Instant::now();
-        updates.put(update(1, ClientStatus::Pending), Urgency::Batched);
+        updates.enqueue(update(1, ClientStatus::Pending), Urgency::Batched);
         let batch = updates.next_batch().await;
         assert_eq!((batch.updates.len(), started.elapsed()), (1, BATCH_DELAY));
         updates.acknowledge(&batch);
-        updates.put(update(1, ClientStatus::Pending), Urgency::Batched);
-        updates.put(update(2, ClientStatus::Running), Urgency::Immediate);
+        updates.enqueue(update(1, ClientStatus::Pending), Urgency::Batched);
+        updates.enqueue(update(2, ClientStatus::Running), Urgency::Immediate);
         assert_eq!((updates.next_batch().await.updates.len(), started.elapsed()), (2, BATCH_DELAY));
     }
 
     #[tokio::test]
     async fn services_that_are_not_acknowledged_survive_a_later_update() {
         let updates = UpdateQueue::default();
-        updates.put(AllocationUpdate { services: Some(Vec::new()), ..AllocationUpdate::default() }, Urgency::Immediate);
-        updates.put(AllocationUpdate::default(), Urgency::Immediate);
+        updates.enqueue(
+            AllocationUpdate { services: Some(Vec::new()), ..AllocationUpdate::default() },
+            Urgency::Immediate,
+        );
+        updates.enqueue(AllocationUpdate::default(), Urgency::Immediate);
         let batch = updates.next_batch().await;
         assert_eq!(batch.updates[0].services, Some(Vec::new()));
         updates.acknowledge(&batch);
-        updates.put(AllocationUpdate::default(), Urgency::Immediate);
+        updates.enqueue(AllocationUpdate::default(), Urgency::Immediate);
         assert_eq!(updates.next_batch().await.updates[0].services, None);
     }
 }

@@ -4,7 +4,7 @@ mod lease;
 
 use std::time::Duration;
 
-use nomadd_discovery::upstream::{Endpoint, HttpClient, HttpError, Method, Request, SetupError};
+use nomadd_discovery::external_consul::{Endpoint, HttpClient, HttpError, Method, Request, SetupError};
 use nomadd_model::Redacted;
 use nomadd_template::{SecretOperation, SecretQuery};
 use serde_json::{Value, json};
@@ -125,8 +125,8 @@ impl Vault {
         let is_list = query.operation == SecretOperation::List;
         let bare_path = query.path.split('?').next().unwrap_or_default();
         let mount = self.kv2_mount(token, bare_path).await?;
-        let infix = if is_list { "metadata" } else { "data" };
-        let path = mount.as_ref().map_or_else(|| query.path.clone(), |mount| kv2_path(mount, infix, &query.path));
+        let segment = if is_list { "metadata" } else { "data" };
+        let path = mount.as_ref().map_or_else(|| query.path.clone(), |mount| kv2_path(mount, segment, &query.path));
         let response = match query.operation {
             SecretOperation::Read => self.call(Method::GET, &path, token, None).await,
             SecretOperation::List => self.call(Method::GET, &format!("{path}?list=true"), token, None).await,
@@ -178,12 +178,12 @@ impl Vault {
     }
 }
 
-fn kv2_path(mount: &str, infix: &str, path: &str) -> String {
+fn kv2_path(mount: &str, segment: &str, path: &str) -> String {
     let mount = mount.trim_end_matches('/');
     let Some(rest) = path.strip_prefix(mount).map(|rest| rest.trim_start_matches('/')) else { return path.to_owned() };
     match rest.split(['/', '?']).next() {
         Some("data" | "metadata" | "subkeys") => path.to_owned(),
-        _ => format!("{mount}/{infix}/{rest}"),
+        _ => format!("{mount}/{segment}/{rest}"),
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kv2_paths_get_their_infix_once() {
+    fn kv2_paths_get_their_data_or_metadata_segment_once() {
         for (infix, path, expected) in [
             ("data", "secret/app", "secret/data/app"),
             ("data", "secret/data/app?version=2", "secret/data/app?version=2"),

@@ -36,7 +36,7 @@ impl Client {
         let previous_node = self.0.context.node();
         let ProbedVolumes { mut available, pending } =
             fingerprint::volumes(&volumes, &previous_node.host_volumes).await;
-        let (mut diff, mut generation) = (VolumeDiff::default(), 0);
+        let (mut diff, mut reload_count) = (VolumeDiff::default(), 0);
         self.0.context.change_node(|node| {
             // Dynamic host volumes have an ID, and are not part of the configuration.
             for (name, volume) in node.host_volumes.iter().filter(|(_, volume)| !volume.id.is_empty()) {
@@ -44,31 +44,31 @@ impl Client {
             }
             diff = VolumeDiff::between(&node.host_volumes, &available);
             node.host_volumes = available;
-            generation = *self.0.volume_reloads.borrow() + 1;
-            self.0.volume_reloads.send_replace(generation);
+            reload_count = *self.0.volume_reloads.borrow() + 1;
+            self.0.volume_reloads.send_replace(reload_count);
         });
         if diff != VolumeDiff::default() {
             self.0.context.node_meta.request_registration();
         }
-        self.0.offer_pending_volumes(pending, generation);
+        self.0.offer_pending_volumes(pending, reload_count);
         diff
     }
 }
 
 impl ClientInner {
-    /// Offers each pending volume once it is available, unless the configuration was reloaded since `generation`.
-    pub(crate) fn offer_pending_volumes(self: &Arc<Self>, pending: Vec<PendingVolume>, generation: u64) {
+    /// Offers each pending volume once it is available, unless the configuration was reloaded since `reload_count`.
+    pub(crate) fn offer_pending_volumes(self: &Arc<Self>, pending: Vec<PendingVolume>, reload_count: u64) {
         for pending_volume in pending {
             let inner = Arc::clone(self);
             self.context.runtime.tasks.spawn(TaskKind::Background, async move {
                 let mut reloads = inner.volume_reloads.subscribe();
                 let volume = tokio::select! {
                     volume = pending_volume.wait_available() => volume,
-                    () = async { drop(reloads.wait_for(|count| *count != generation).await) } => None,
+                    () = async { drop(reloads.wait_for(|count| *count != reload_count).await) } => None,
                 };
                 let Some(volume) = volume else { return };
                 inner.context.change_node(|node| {
-                    if *inner.volume_reloads.borrow() == generation {
+                    if *inner.volume_reloads.borrow() == reload_count {
                         node.host_volumes.insert(volume.name.clone(), volume);
                     }
                 });

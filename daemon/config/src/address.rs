@@ -104,7 +104,7 @@ fn is_public(address: IpAddr) -> bool {
 }
 
 /// Expands the templates in `text`.
-pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
+pub fn expand_templates(text: &str, interfaces: &Interfaces) -> Result<String, String> {
     if text.len() > MAX_ADDRESS_BYTES {
         return Err(format!("the address has {} bytes; the limit is {MAX_ADDRESS_BYTES}", text.len()));
     }
@@ -123,7 +123,7 @@ pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
 
 /// Expands the templates in `text` and parses the result as one or more space-separated addresses.
 pub fn resolve(text: &str, interfaces: &Interfaces) -> Result<Vec<IpAddr>, String> {
-    let expanded = expand(text, interfaces)?;
+    let expanded = expand_templates(text, interfaces)?;
     let parts: Vec<&str> = expanded.split_whitespace().collect();
     if parts.is_empty() {
         return Err(format!("{text:?} matches no address of this host"));

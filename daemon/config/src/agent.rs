@@ -14,7 +14,7 @@ use crate::integrations::{Acl, Artifact, Consul, Ui, Vault};
 pub enum Mode {
     /// Configured by files and flags, with persistent state.
     #[default]
-    Configured,
+    Normal,
     /// Server and client in one process, on loopback, with a temporary data directory.
     Development,
 }
@@ -41,11 +41,11 @@ pub struct Config {
     /// Ports by listener.
     pub ports: Ports,
     /// The addresses that the HTTP API is served at; the first is the main one.
-    pub http: Vec<SocketAddr>,
+    pub http_addresses: Vec<SocketAddr>,
     /// The addresses that RPC is served at.
-    pub rpc: Vec<SocketAddr>,
+    pub rpc_addresses: Vec<SocketAddr>,
     /// The addresses that gossip is served at; the first is used.
-    pub serf: Vec<SocketAddr>,
+    pub serf_addresses: Vec<SocketAddr>,
     /// The advertised `HOST:PORT` of the HTTP API.
     pub advertise_http: String,
     /// The advertised `HOST:PORT` for RPC.
@@ -358,7 +358,7 @@ pub struct Scheduler {
     /// Whether the evaluation broker is paused.
     pub pause_eval_broker: bool,
     /// The number of nodes that are scored for a group with affinities or spreads.
-    pub node_limit: u64,
+    pub max_scored_nodes: u64,
     /// Whether batch jobs may preempt.
     pub preempt_batch: bool,
     /// Whether system jobs may preempt.

@@ -18,9 +18,9 @@ use serde_json::Value;
 
 use crate::address::{self, Interfaces};
 use crate::agent::*;
-use crate::files::Source;
-use crate::merge::{Diagnostics, check, overlay};
-use crate::problem::{DataError, Position, Problems, Warning};
+use crate::files::SourceFile;
+use crate::merge::{Diagnostics, check_against_schema, merge_entries};
+use crate::problem::{DataFileError, Position, Problems, Warning};
 use crate::raw::RawConfig;
 use crate::schema::AGENT_SCHEMA;
 use crate::tree::{self, Entry, Node};
@@ -40,19 +40,19 @@ pub struct LoadedConfig {
 /// as `log_level = "DEBUG"`.
 pub fn load(
     mode: Mode,
-    sources: &[Source],
+    sources: &[SourceFile],
     flags: &[String],
     interfaces: &Interfaces,
 ) -> Result<LoadedConfig, Problems> {
     let mut diagnostics = Diagnostics::default();
     let mut merged = BTreeMap::new();
-    let flags: Vec<Source> =
-        flags.iter().map(|text| Source { name: "command line".to_owned(), text: text.clone() }).collect();
+    let flags: Vec<SourceFile> =
+        flags.iter().map(|text| SourceFile { name: "command line".to_owned(), text: text.clone() }).collect();
     for source in sources.iter().chain(&flags) {
         match tree::parse(&source.name, &source.text) {
             Ok(mut entries) => {
-                check("", &mut entries, AGENT_SCHEMA, &mut diagnostics);
-                overlay(&mut merged, entries, &mut diagnostics.warnings);
+                check_against_schema("", &mut entries, AGENT_SCHEMA, &mut diagnostics);
+                merge_entries(&mut merged, entries, &mut diagnostics.warnings);
             }
             Err(problem) => diagnostics.problems.push(problem),
         }
@@ -66,13 +66,13 @@ pub fn load(
     }
     // A misspelt key may be the cause of the errors, so the warnings are reported with them.
     let warnings = decoder.warnings.into_iter();
-    let warnings =
-        warnings.map(|Warning { position, message }| DataError { position, message: format!("warning: {message}") });
+    let warnings = warnings
+        .map(|Warning { position, message }| DataFileError { position, message: format!("warning: {message}") });
     Err(Problems(decoder.problems.into_iter().chain(warnings).collect()))
 }
 
 struct Decoder {
-    problems: Vec<DataError>,
+    problems: Vec<DataFileError>,
     warnings: Vec<Warning>,
 }
 
@@ -88,7 +88,7 @@ impl<'a> Block<'a> {
         Self(self.entry(key).and_then(|entry| if let Node::Block(block) = &entry.node { Some(block) } else { None }))
     }
     /// Splits a dotted path into the block that contains its last key, and that key.
-    fn parent_of(self, path: &str) -> (Self, &str) {
+    fn parent_block_and_key(self, path: &str) -> (Self, &str) {
         path.rsplit_once('.').map_or((self, path), |(blocks, key)| (blocks.split('.').fold(self, Self::block), key))
     }
     fn keys(self) -> impl Iterator<Item = &'a str> {
@@ -149,7 +149,7 @@ const fn seconds(count: i64) -> Duration {
 
 impl Decoder {
     fn error(&mut self, position: Position, message: String) {
-        self.problems.push(DataError { position, message });
+        self.problems.push(DataFileError { position, message });
     }
 
     fn warn(&mut self, position: Position, message: String) {
@@ -180,7 +180,7 @@ impl Decoder {
         &mut self,
         mode: Mode,
         merged: &BTreeMap<String, Entry>,
-        sources: &[Source],
+        sources: &[SourceFile],
         interfaces: &Interfaces,
     ) -> Config {
         let root = Block(Some(merged));
@@ -206,7 +206,7 @@ impl Decoder {
             Some(text) => self.addresses(addresses, "rpc", text, interfaces),
             None => bind.clone(),
         };
-        let serf = match addresses.text("serf") {
+        let serf_addresses = match addresses.text("serf") {
             Some(text) => self.addresses(addresses, "serf", text, interfaces),
             None => bind,
         };
@@ -225,11 +225,17 @@ impl Decoder {
         let advertise_http = self.advertise_address(advertise, "http", bound, ports.http, interfaces);
         let advertise_rpc =
             self.advertise_address(advertise, "rpc", or_host_address(rpc.first().copied()), ports.rpc, interfaces);
-        let advertise_serf =
-            self.advertise_address(advertise, "serf", or_host_address(serf.first().copied()), ports.serf, interfaces);
+        let advertise_serf = self.advertise_address(
+            advertise,
+            "serf",
+            or_host_address(serf_addresses.first().copied()),
+            ports.serf,
+            interfaces,
+        );
         let with_port =
             |addresses: Vec<IpAddr>, port| addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
-        let (rpc, serf): (Vec<SocketAddr>, Vec<SocketAddr>) = (with_port(rpc, ports.rpc), with_port(serf, ports.serf));
+        let (rpc, serf_addresses): (Vec<SocketAddr>, Vec<SocketAddr>) =
+            (with_port(rpc, ports.rpc), with_port(serf_addresses, ports.serf));
         let tls = self.tls(root.block("tls"));
         let autopilot = self.autopilot(root.block("autopilot"));
         let server = self.server(root.block("server"), development);
@@ -282,9 +288,9 @@ impl Decoder {
             },
             bind_addr,
             ports,
-            http,
-            rpc,
-            serf,
+            http_addresses: http,
+            rpc_addresses: rpc,
+            serf_addresses,
             advertise_http,
             advertise_rpc,
             advertise_serf,

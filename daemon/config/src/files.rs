@@ -5,12 +5,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::problem::{DataError, Position};
+use crate::problem::{DataFileError, Position};
 use crate::tree::MAX_FILE_BYTES;
 
 /// A configuration file as text.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct SourceFile {
     /// Its path, for errors.
     pub name: String,
     /// Its text.
@@ -18,7 +18,7 @@ pub struct Source {
 }
 
 /// Reads files and directories in the given order.
-pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, DataError> {
+pub fn read_config_files(paths: &[PathBuf]) -> Result<Vec<SourceFile>, DataFileError> {
     let mut sources = Vec::new();
     for path in paths {
         let read_error =
@@ -51,14 +51,14 @@ fn is_config_file(path: &Path) -> bool {
     !nomadd_fs::is_editor_or_os_file(path) && (name.ends_with(".hcl") || name.ends_with(".json"))
 }
 
-fn read_file(path: &Path) -> Result<Source, DataError> {
+fn read_file(path: &Path) -> Result<SourceFile, DataFileError> {
     let text = nomadd_fs::read_text(path, MAX_FILE_BYTES as u64)
         .map_err(|error| file_problem(path, format!("cannot be read: {}", error.kind)))?;
-    Ok(Source { name: path.display().to_string(), text })
+    Ok(SourceFile { name: path.display().to_string(), text })
 }
 
-fn file_problem(path: &Path, message: String) -> DataError {
-    DataError { position: Position { file: path.display().to_string(), line: 0, column: 0 }, message }
+fn file_problem(path: &Path, message: String) -> DataFileError {
+    DataFileError { position: Position { file: path.display().to_string(), line: 0, column: 0 }, message }
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
         for name in ["._site.hcl", ".#site.hcl", "site.hcl~"] {
             fs::write(dir.path().join(name), b"\0\x05\x16\x07\xff").unwrap();
         }
-        let sources = read(&[dir.path().to_owned()]).unwrap();
+        let sources = read_config_files(&[dir.path().to_owned()]).unwrap();
         assert_eq!(sources.iter().map(|source| source.text.as_str()).collect::<Vec<_>>(), ["# site\nname = \"é\"\n"]);
     }
 
@@ -83,7 +83,7 @@ mod tests {
         fs::write(dir.path().join("latin1.hcl"), b"a = 1\nname = \"\xe9\"\n").unwrap();
         fs::write(dir.path().join("large.hcl"), vec![b'#'; MAX_FILE_BYTES + 1]).unwrap();
         for (name, cause) in [("latin1.hcl", "line 2"), ("large.hcl", "1 MiB"), ("missing.hcl", "No such file")] {
-            let error = read(&[dir.path().join(name)]).unwrap_err().to_string();
+            let error = read_config_files(&[dir.path().join(name)]).unwrap_err().to_string();
             assert!(error.contains(name) && error.contains(cause) && !error.contains("os error"), "{error}");
         }
     }

@@ -18,9 +18,9 @@ pub mod tree;
 pub use address::{Interface, Interfaces};
 pub use agent::*;
 pub use decode::{LoadedConfig, load};
-pub use files::{Source, read};
+pub use files::{SourceFile, read_config_files};
 pub use integrations::{Acl, Artifact, Consul, DefaultIdentity, Ui, UpstreamTls, Vault};
-pub use problem::{DataError, Position, Problems, Warning};
+pub use problem::{DataFileError, Position, Problems, Warning};
 pub use raw::RawConfig;
 
 #[cfg(test)]

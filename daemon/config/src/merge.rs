@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::problem::{DataError, Warning};
+use crate::problem::{DataFileError, Warning};
 use crate::schema::{APPENDED_LISTS, Key, Kind, REPLACED_BLOCKS, RESETTABLE_BLOCKS, RESETTABLE_BOOLS, Support};
 use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
@@ -13,12 +13,17 @@ use nomadd_text::closest_match;
 /// The errors and warnings collected so far.
 #[derive(Debug, Default)]
 pub struct Diagnostics {
-    pub problems: Vec<DataError>,
+    pub problems: Vec<DataFileError>,
     pub warnings: Vec<Warning>,
 }
 
 /// Checks keys and types. Drops unknown keys with a warning, and converts values such as `"5"` to the expected type.
-pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, schema: &'static [Key], diagnostics: &mut Diagnostics) {
+pub fn check_against_schema(
+    path: &str,
+    entries: &mut BTreeMap<String, Entry>,
+    schema: &'static [Key],
+    diagnostics: &mut Diagnostics,
+) {
     entries.retain(|name, entry| {
         let key_path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let Some(key) = schema.iter().find(|key| key.0 == name) else {
@@ -51,7 +56,7 @@ fn check_value(key_path: &str, entry: &mut Entry, key: &'static Key, diagnostics
             position: entry.position.clone(),
             message: format!("{key_path:?} is not supported and has no effect."),
         }),
-        Support::Rejected if is_enabled(&entry.node) => diagnostics.problems.push(DataError {
+        Support::Rejected if is_enabled(&entry.node) => diagnostics.problems.push(DataFileError {
             position: entry.position.clone(),
             message: format!(
                 "{key_path:?} enables a safeguard that nomadd does not support; remove the key to start without it."
@@ -73,7 +78,7 @@ fn is_enabled(node: &Node) -> bool {
 }
 
 fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diagnostics) {
-    let type_mismatch = |expected: &str, entry: &Entry| DataError {
+    let type_mismatch = |expected: &str, entry: &Entry| DataFileError {
         position: entry.position.clone(),
         message: format!("{key_path:?} must be {expected}, not {}", entry.node.describe()),
     };
@@ -95,9 +100,10 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diag
         }
         (Kind::Duration, Node::Text(text)) => {
             if let Err(error) = Duration::parse(text) {
-                diagnostics
-                    .problems
-                    .push(DataError { position: entry.position.clone(), message: format!("{key_path:?}: {error}") });
+                diagnostics.problems.push(DataFileError {
+                    position: entry.position.clone(),
+                    message: format!("{key_path:?}: {error}"),
+                });
             }
         }
         (Kind::TextList, Node::List(list)) => {
@@ -122,24 +128,24 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diag
             entry.node = Node::Block(flatten(key_path, list, diagnostics));
             convert(key_path, entry, kind, diagnostics);
         }
-        (Kind::Block(schema), Node::Block(block)) => check(key_path, block, schema, diagnostics),
+        (Kind::Block(schema), Node::Block(block)) => check_against_schema(key_path, block, schema, diagnostics),
         (Kind::Block(schema), Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
             // In a repeated block, the later one overrides the earlier.
             let mut merged = BTreeMap::new();
             for item in list.drain(..) {
                 if let Node::Block(block) = item.node {
-                    overlay(&mut merged, block, &mut diagnostics.warnings);
+                    merge_entries(&mut merged, block, &mut diagnostics.warnings);
                 }
             }
-            check(key_path, &mut merged, schema, diagnostics);
+            check_against_schema(key_path, &mut merged, schema, diagnostics);
             entry.node = Node::Block(merged);
         }
-        (Kind::Labeled(schema), Node::Block(block)) => {
+        (Kind::LabeledBlocks(schema), Node::Block(block)) => {
             for (name, item) in block.iter_mut() {
                 convert(&format!("{key_path}.{name}"), item, Kind::Block(schema), diagnostics);
             }
         }
-        (Kind::Labeled(_), Node::List(list)) => {
+        (Kind::LabeledBlocks(_), Node::List(list)) => {
             entry.node = Node::Block(flatten(key_path, list, diagnostics));
             convert(key_path, entry, kind, diagnostics);
         }
@@ -156,7 +162,7 @@ fn convert(key_path: &str, entry: &mut Entry, kind: Kind, diagnostics: &mut Diag
                     Some(Node::Text(name)) if !name.is_empty() => name.clone(),
                     _ => "default".to_owned(),
                 };
-                overlay(&mut clusters, BTreeMap::from([(name, block)]), &mut diagnostics.warnings);
+                merge_entries(&mut clusters, BTreeMap::from([(name, block)]), &mut diagnostics.warnings);
             }
             entry.node = Node::Block(clusters);
         }
@@ -185,14 +191,18 @@ fn describe_kind(kind: Kind) -> &'static str {
         Kind::Bool => "true or false",
         Kind::Duration => "a duration such as \"30s\"",
         Kind::TextList => "a list of strings",
-        Kind::Map | Kind::Block(_) | Kind::Labeled(_) | Kind::NamedBlocks(_) => "a block",
+        Kind::Map | Kind::Block(_) | Kind::LabeledBlocks(_) | Kind::NamedBlocks(_) => "a block",
         Kind::Any => "any value",
     }
 }
 
 /// Merges the entries of a later file into those of the earlier ones by Nomad's rules, and warns about settings that
 /// the merge discards.
-pub fn overlay(earlier: &mut BTreeMap<String, Entry>, later: BTreeMap<String, Entry>, warnings: &mut Vec<Warning>) {
+pub fn merge_entries(
+    earlier: &mut BTreeMap<String, Entry>,
+    later: BTreeMap<String, Entry>,
+    warnings: &mut Vec<Warning>,
+) {
     overlay_block(earlier, later, false, warnings);
 }
 

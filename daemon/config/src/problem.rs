@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-pub use nomadd_hcl::data::{DataError, Position};
+pub use nomadd_hcl::data::{DataFileError, Position};
 
 /// All errors of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problems(pub Vec<DataError>);
+pub struct Problems(pub Vec<DataFileError>);
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

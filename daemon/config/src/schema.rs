@@ -18,7 +18,7 @@ pub enum Kind {
     Any,
     Block(&'static [Key]),
     /// Labelled blocks.
-    Labeled(&'static [Key]),
+    LabeledBlocks(&'static [Key]),
     /// Blocks identified by their `name` key, which defaults to `default`.
     NamedBlocks(&'static [Key]),
 }
@@ -35,7 +35,7 @@ pub enum Support {
 #[derive(Clone, Copy, Debug)]
 pub struct Key(pub &'static str, pub Kind, pub Support);
 
-use Kind::{Any, Block, Bool, Duration, Labeled, Map, NamedBlocks, Number, Text, TextList};
+use Kind::{Any, Block, Bool, Duration, LabeledBlocks, Map, NamedBlocks, Number, Text, TextList};
 use Support::{Ignored, Rejected, Supported};
 
 /// The top level.
@@ -73,7 +73,7 @@ pub const AGENT_SCHEMA: &[Key] = &[
     Key("http_api_response_headers", Map, Supported),
     Key("sentinel", Any, Ignored),
     Key("autopilot", Block(AUTOPILOT), Supported),
-    Key("plugin", Labeled(PLUGIN), Supported),
+    Key("plugin", LabeledBlocks(PLUGIN), Supported),
     Key("limits", Block(LIMITS), Supported),
     Key("audit", Block(AUDIT), Supported),
     Key("reporting", Any, Ignored),
@@ -350,14 +350,14 @@ const CLIENT: &[Key] = &[
     Key("disable_remote_exec", Bool, Rejected),
     Key("template", Block(TEMPLATE), Supported),
     Key("server_join", Block(JOIN), Supported),
-    Key("host_volume", Labeled(HOST_VOLUME), Supported),
+    Key("host_volume", LabeledBlocks(HOST_VOLUME), Supported),
     Key("cni_path", Text, Supported),
     Key("cni_config_dir", Text, Supported),
     Key("bridge_network_name", Text, Supported),
     Key("bridge_network_subnet", Text, Supported),
     Key("bridge_network_subnet_ipv6", Text, Supported),
     Key("bridge_network_hairpin_mode", Bool, Supported),
-    Key("host_network", Labeled(HOST_NETWORK), Supported),
+    Key("host_network", LabeledBlocks(HOST_NETWORK), Supported),
     Key("bind_wildcard_default_host_network", Bool, Supported),
     Key("cgroup_parent", Text, Supported),
     Key("supervisor", Text, Supported),

@@ -22,13 +22,13 @@ fn interfaces() -> Interfaces {
     ])
 }
 
-fn source(name: &str, text: &str) -> Source {
-    Source { name: name.into(), text: text.into() }
+fn source(name: &str, text: &str) -> SourceFile {
+    SourceFile { name: name.into(), text: text.into() }
 }
 
 fn load_files(files: &[(&str, &str)], flags: &str) -> Result<LoadedConfig, Problems> {
-    let sources: Vec<Source> = files.iter().map(|(name, text)| source(name, text)).collect();
-    load(Mode::Configured, &sources, &[flags.to_owned()], &interfaces())
+    let sources: Vec<SourceFile> = files.iter().map(|(name, text)| source(name, text)).collect();
+    load(Mode::Normal, &sources, &[flags.to_owned()], &interfaces())
 }
 
 const SERVER: &str = "data_dir = \"/opt/nomad\"\nserver {\n  enabled = true\n  bootstrap_expect = 1\n}\n";
@@ -44,7 +44,7 @@ fn defaults_match_nomad() {
     assert_eq!(config.advertise_http, "10.1.2.3:4646");
     let dev = load(Mode::Development, &[], &[], &interfaces()).unwrap().config;
     assert!(dev.server.enabled && dev.client.enabled);
-    assert_eq!(dev.http[0].to_string(), "127.0.0.1:4646");
+    assert_eq!(dev.http_addresses[0].to_string(), "127.0.0.1:4646");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn server_requires_a_reachable_advertise_address() {
     let down = Interface { up: false, ..private.clone() };
     let advertised = |interfaces: &[&Interface], text: &str| {
         let interfaces = Interfaces(interfaces.iter().copied().cloned().collect());
-        load(Mode::Configured, &[source("a.hcl", text)], &[], &interfaces).map(|loaded| loaded.config.advertise_rpc)
+        load(Mode::Normal, &[source("a.hcl", text)], &[], &interfaces).map(|loaded| loaded.config.advertise_rpc)
     };
     assert_eq!(advertised(&[&lo, &docker, &down, &public], SERVER).unwrap(), "192.0.2.7:4647");
     let non_default = Interface { default_route: false, ..private };
@@ -361,7 +361,7 @@ fn docs_list_every_key_with_its_type_and_status() {
                 Kind::Map => "map of strings",
                 Kind::Any => "any",
                 Kind::Block(_) | Kind::NamedBlocks(_) => "block",
-                Kind::Labeled(_) => "named blocks",
+                Kind::LabeledBlocks(_) => "named blocks",
             };
             let status = match support {
                 Support::Supported => "supported",
@@ -369,7 +369,7 @@ fn docs_list_every_key_with_its_type_and_status() {
                 Support::Rejected => "rejected",
             };
             rows.push(format!("| `{prefix}{name}` | {type_name} | {status} |"));
-            if let Kind::Block(inner) | Kind::Labeled(inner) | Kind::NamedBlocks(inner) = kind {
+            if let Kind::Block(inner) | Kind::LabeledBlocks(inner) | Kind::NamedBlocks(inner) = kind {
                 walk(&format!("{prefix}{name}."), inner, rows);
             }
         }

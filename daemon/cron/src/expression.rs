@@ -10,7 +10,7 @@ use crate::{Error, MAX_EXPRESSION_BYTES};
 pub(crate) const FIELD_COUNT: usize = 7;
 
 /// The highest value of each field, which is where `N/STEP` ends.
-const LAST_VALUES: [u16; FIELD_COUNT] = [59, 59, 23, 31, 12, 6, 2099];
+const MAX_VALUES: [u16; FIELD_COUNT] = [59, 59, 23, 31, 12, 6, 2099];
 
 const FIRST_YEAR: u16 = 1970;
 const YEAR_FIELD: usize = 6;
@@ -40,7 +40,7 @@ impl Expression {
     /// The first match strictly after a time.
     pub(crate) fn next(&self, after: &ZonedDateTime) -> Option<Timestamp> {
         let found = self.0.find_next_occurrence(after, false).ok()?;
-        (i32::from(found.year()) <= i32::from(LAST_VALUES[YEAR_FIELD])).then(|| found.timestamp())
+        (i32::from(found.year()) <= i32::from(MAX_VALUES[YEAR_FIELD])).then(|| found.timestamp())
     }
 }
 
@@ -73,13 +73,13 @@ fn normalize(text: &str) -> Result<String, &'static str> {
 
 /// Expands open ranges. Bounding the years also bounds the search for a date that does not exist.
 fn normalize_item(item: &str, position: usize) -> String {
-    let last = LAST_VALUES[position];
+    let max = MAX_VALUES[position];
     match item.split_once('/') {
-        None if item == "*" && position == YEAR_FIELD => format!("{FIRST_YEAR}-{last}"),
+        None if item == "*" && position == YEAR_FIELD => format!("{FIRST_YEAR}-{max}"),
         None if item == "?" => "*".to_owned(),
-        Some(("*", step)) if position == YEAR_FIELD => format!("{FIRST_YEAR}-{last}/{step}"),
+        Some(("*", step)) if position == YEAR_FIELD => format!("{FIRST_YEAR}-{max}/{step}"),
         Some((first, step)) if !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
-            format!("{first}-{last}/{step}")
+            format!("{first}-{max}/{step}")
         }
         _ => item.to_owned(),
     }

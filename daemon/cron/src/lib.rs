@@ -76,7 +76,7 @@ pub fn warnings(config: &PeriodicConfig) -> Vec<String> {
 }
 
 /// The first launch strictly after `after`, or `None` if the block is disabled or has no launch left.
-pub fn next(config: &PeriodicConfig, after: Timestamp) -> Result<Option<Timestamp>, Error> {
+pub fn next_launch(config: &PeriodicConfig, after: Timestamp) -> Result<Option<Timestamp>, Error> {
     if !config.enabled {
         return Ok(None);
     }
@@ -89,9 +89,9 @@ pub fn next(config: &PeriodicConfig, after: Timestamp) -> Result<Option<Timestam
 }
 
 /// [`next`] for the model's time type.
-pub fn next_time(config: &PeriodicConfig, after: Time) -> Result<Option<Time>, Error> {
+pub fn next_launch_time(config: &PeriodicConfig, after: Time) -> Result<Option<Time>, Error> {
     let Ok(after) = Timestamp::from_nanosecond(after.0.into()) else { return Ok(None) };
-    Ok(next(config, after)?.and_then(|launch| i64::try_from(launch.as_nanosecond()).ok()).map(Time))
+    Ok(next_launch(config, after)?.and_then(|launch| i64::try_from(launch.as_nanosecond()).ok()).map(Time))
 }
 
 /// The time zone of a block; UTC if it names none.

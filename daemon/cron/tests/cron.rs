@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use nomadd_cron::{Error, Timestamp, next, validate, warnings};
+use nomadd_cron::{Error, Timestamp, next_launch, validate, warnings};
 use nomadd_model::PeriodicConfig;
 
 /// The cases in which Nomad skips or doubles a launch, with nomadd's first three launches.
@@ -38,7 +38,7 @@ fn time(text: &str) -> Timestamp {
 }
 
 fn launches(config: &PeriodicConfig, after: &str, count: usize) -> Vec<Timestamp> {
-    std::iter::successors(Some(time(after)), |last| next(config, *last).unwrap()).skip(1).take(count).collect()
+    std::iter::successors(Some(time(after)), |last| next_launch(config, *last).unwrap()).skip(1).take(count).collect()
 }
 
 fn parse_case(line: &str) -> (PeriodicConfig, &str) {
@@ -109,5 +109,5 @@ fn invalid_blocks_report_their_cause() {
 #[test]
 fn a_disabled_block_is_not_checked_and_never_launches() {
     let config = PeriodicConfig { enabled: false, ..config(&["nonsense"], "UTC") };
-    assert_eq!((validate(&config), next(&config, Timestamp::UNIX_EPOCH)), (Ok(()), Ok(None)));
+    assert_eq!((validate(&config), next_launch(&config, Timestamp::UNIX_EPOCH)), (Ok(()), Ok(None)));
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use nomadd_model::{DataKey, DataValue};
+use nomadd_model::{SubscriptionKey, SubscriptionValue};
 use nomadd_runtime::{Backoff, RandomSource, Runtime, TaskKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -27,13 +27,13 @@ const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The current value of a key, and then its value after each change.
-pub type Updates = BoxStream<'static, Result<DataValue, SourceError>>;
+pub type ValueStream = BoxStream<'static, Result<SubscriptionValue, SourceError>>;
 
 /// Where the cache gets its data.
 #[async_trait]
-pub trait Source: Send + Sync + 'static {
+pub trait CacheSource: Send + Sync + 'static {
     /// Subscribes to a key. When the stream ends or fails, the cache subscribes again.
-    async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError>;
+    async fn subscribe(&self, key: &SubscriptionKey) -> Result<ValueStream, SourceError>;
 }
 
 /// Why a subscription failed.
@@ -60,20 +60,20 @@ pub struct Cache(Arc<Inner>);
 /// A reader of one key. The key stays subscribed while a reader exists.
 #[derive(Clone, Debug)]
 pub struct Watch {
-    key: Arc<DataKey>,
+    key: Arc<SubscriptionKey>,
     receiver: watch::Receiver<LatestValue>,
 }
 
-type LatestValue = Option<Arc<DataValue>>;
+type LatestValue = Option<Arc<SubscriptionValue>>;
 
 struct Inner {
-    source: Arc<dyn Source>,
+    source: Arc<dyn CacheSource>,
     runtime: Runtime,
-    entries: Mutex<HashMap<Arc<DataKey>, Entry>>,
+    entries: Mutex<HashMap<Arc<SubscriptionKey>, Entry>>,
 }
 
 struct Entry {
-    key: Arc<DataKey>,
+    key: Arc<SubscriptionKey>,
     sender: watch::Sender<LatestValue>,
     last_used: Instant,
     /// True until the key is read through `Cache::watch`, as for a template.
@@ -84,12 +84,12 @@ struct Entry {
 
 impl Cache {
     /// An empty cache; it subscribes to nothing until it is read.
-    pub fn new(source: Arc<dyn Source>, runtime: Runtime) -> Self {
+    pub fn new(source: Arc<dyn CacheSource>, runtime: Runtime) -> Self {
         Self(Arc::new(Inner { source, runtime, entries: Mutex::default() }))
     }
 
     /// Reads a key on behalf of a Nomad task.
-    pub fn watch(&self, key: DataKey) -> Watch {
+    pub fn watch(&self, key: SubscriptionKey) -> Watch {
         let mut entries = self.0.lock_entries();
         let entry = entries.entry(Arc::new(key)).or_insert_with_key(|key| self.subscribe(key));
         entry.on_demand = false;
@@ -97,7 +97,7 @@ impl Cache {
     }
 
     /// Reads a key on behalf of a DNS or HTTP caller. At the limit, the key that has been idle longest is evicted.
-    pub fn watch_on_demand(&self, key: DataKey) -> Result<Watch, CacheFull> {
+    pub fn watch_on_demand(&self, key: SubscriptionKey) -> Result<Watch, CacheFull> {
         let mut entries = self.0.lock_entries();
         if let Some(entry) = entries.get_mut(&key) {
             return Ok(entry.reader());
@@ -110,7 +110,7 @@ impl Cache {
         Ok(entries.entry(Arc::new(key)).or_insert_with_key(|key| self.subscribe(key)).reader())
     }
 
-    fn subscribe(&self, key: &Arc<DataKey>) -> Entry {
+    fn subscribe(&self, key: &Arc<SubscriptionKey>) -> Entry {
         let (sender, removed) = (watch::Sender::new(None), CancellationToken::new());
         let subscription = run_subscription(
             Arc::clone(&self.0.source),
@@ -139,7 +139,7 @@ impl fmt::Debug for Cache {
 }
 
 impl Inner {
-    fn lock_entries(&self) -> MutexGuard<'_, HashMap<Arc<DataKey>, Entry>> {
+    fn lock_entries(&self) -> MutexGuard<'_, HashMap<Arc<SubscriptionKey>, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -153,17 +153,17 @@ impl Entry {
 
 impl Watch {
     /// The key that this reads.
-    pub fn key(&self) -> &DataKey {
+    pub fn key(&self) -> &SubscriptionKey {
         &self.key
     }
 
     /// The value, or `None` until the first response from a server.
-    pub fn current(&self) -> Option<Arc<DataValue>> {
+    pub fn current(&self) -> Option<Arc<SubscriptionValue>> {
         self.receiver.borrow().clone()
     }
 
     /// Like [`Self::current`], and marks the value as seen by [`Self::changed`].
-    pub fn latest(&mut self) -> Option<Arc<DataValue>> {
+    pub fn current_and_mark_seen(&mut self) -> Option<Arc<SubscriptionValue>> {
         self.receiver.borrow_and_update().clone()
     }
 
@@ -175,9 +175,9 @@ impl Watch {
     }
 
     /// Returns the value, waiting for the first one if necessary.
-    pub async fn value(&mut self) -> Arc<DataValue> {
+    pub async fn wait_for_value(&mut self) -> Arc<SubscriptionValue> {
         loop {
-            match self.latest() {
+            match self.current_and_mark_seen() {
                 Some(value) => return value,
                 None => self.changed().await,
             }
@@ -187,8 +187,8 @@ impl Watch {
 
 /// Keeps a key subscribed and publishes its values.
 async fn run_subscription(
-    source: Arc<dyn Source>,
-    key: Arc<DataKey>,
+    source: Arc<dyn CacheSource>,
+    key: Arc<SubscriptionKey>,
     sender: watch::Sender<LatestValue>,
     random: RandomSource,
 ) {
@@ -207,8 +207,8 @@ async fn run_subscription(
 }
 
 async fn publish_updates(
-    source: &dyn Source,
-    key: &DataKey,
+    source: &dyn CacheSource,
+    key: &SubscriptionKey,
     sender: &watch::Sender<LatestValue>,
 ) -> Result<(), SourceError> {
     let mut updates = source.subscribe(key).await?;
@@ -221,7 +221,7 @@ async fn publish_updates(
 }
 
 /// Removes a key once it has had no reader for [`LINGER`].
-async fn expire_when_idle(cache: Weak<Inner>, key: Arc<DataKey>) {
+async fn expire_when_idle(cache: Weak<Inner>, key: Arc<SubscriptionKey>) {
     loop {
         tokio::time::sleep(LINGER / 2).await;
         let Some(cache) = cache.upgrade() else { return };

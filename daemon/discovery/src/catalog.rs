@@ -1,13 +1,13 @@
 //! The service catalog behind DNS and the Consul API, and the rules that both apply to its service instances.
 //!
-//! A `DataKey` names what to read, such as one service, and a `DataValue` is the result with its blocking query index.
+//! A `SubscriptionKey` names what to read, such as one service, and a `SubscriptionValue` is the result with its blocking query index.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, NodeId, ServiceInstance};
+use nomadd_model::{CatalogNode, CheckState, NodeId, ServiceInstance, SubscriptionKey, SubscriptionValue};
 
 use crate::cache::{Cache, CacheFull};
 
@@ -19,7 +19,11 @@ const FIRST_VALUE_TIMEOUT: Duration = Duration::from_secs(2);
 pub trait Catalog: Send + Sync + 'static {
     /// Returns the value of a key. With `blocking`, waits until the value is newer than the given index or the wait
     /// time elapses.
-    async fn read(&self, key: DataKey, blocking: Option<BlockingQuery>) -> Result<Arc<DataValue>, CatalogError>;
+    async fn read(
+        &self,
+        key: SubscriptionKey,
+        blocking: Option<BlockingQuery>,
+    ) -> Result<Arc<SubscriptionValue>, CatalogError>;
 }
 
 /// The parameters of a blocking query.
@@ -64,13 +68,17 @@ impl AgentIdentity {
 
 #[async_trait]
 impl Catalog for Cache {
-    async fn read(&self, key: DataKey, blocking: Option<BlockingQuery>) -> Result<Arc<DataValue>, CatalogError> {
+    async fn read(
+        &self,
+        key: SubscriptionKey,
+        blocking: Option<BlockingQuery>,
+    ) -> Result<Arc<SubscriptionValue>, CatalogError> {
         let mut watch = self.watch_on_demand(key)?;
-        let value = match watch.latest() {
+        let value = match watch.current_and_mark_seen() {
             Some(value) => value,
-            None => {
-                tokio::time::timeout(FIRST_VALUE_TIMEOUT, watch.value()).await.map_err(|_| CatalogError::Unavailable)?
-            }
+            None => tokio::time::timeout(FIRST_VALUE_TIMEOUT, watch.wait_for_value())
+                .await
+                .map_err(|_| CatalogError::Unavailable)?,
         };
         let Some(blocking) = blocking.filter(|blocking| value.index <= blocking.index) else { return Ok(value) };
         // Any change ends the wait, even to a lower index, which happens when a snapshot is restored.
@@ -82,7 +90,11 @@ impl Catalog for Cache {
 /// Listeners are bound before the client starts, so that a job can claim their ports; the cache comes later.
 #[async_trait]
 impl Catalog for OnceLock<Cache> {
-    async fn read(&self, key: DataKey, blocking: Option<BlockingQuery>) -> Result<Arc<DataValue>, CatalogError> {
+    async fn read(
+        &self,
+        key: SubscriptionKey,
+        blocking: Option<BlockingQuery>,
+    ) -> Result<Arc<SubscriptionValue>, CatalogError> {
         self.get().ok_or(CatalogError::Unavailable)?.read(key, blocking).await
     }
 }
@@ -96,7 +108,7 @@ pub(crate) struct InstanceWithNode<'a> {
 
 impl<'a> InstanceWithNode<'a> {
     /// The instances of a value, in one datacenter or in all.
-    pub fn list(value: &'a DataValue, datacenter: Option<&str>) -> Vec<Self> {
+    pub fn list(value: &'a SubscriptionValue, datacenter: Option<&str>) -> Vec<Self> {
         let nodes = value.nodes.iter().filter(|node| is_in_datacenter(node, datacenter));
         let nodes: HashMap<NodeId, &CatalogNode> = nodes.map(|node| (node.id, node)).collect();
         let with_node =

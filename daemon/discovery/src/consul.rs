@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, MAX_KV_VALUE_BYTES};
+use nomadd_model::{CatalogNode, CheckState, MAX_KV_VALUE_BYTES, SubscriptionKey, SubscriptionValue};
 use serde::Serialize;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -131,12 +131,14 @@ impl Api {
                 Ok(json_response(&value, &query.apply_filter(instances.flat_map(view::Check::for_instance))?))
             }
             ["v1", "health", "node", name] => self.checks(node_key(name)?, None, &query).await,
-            ["v1", "health", "state", state] => self.checks(DataKey::ConsulCatalog, parse_state(state)?, &query).await,
+            ["v1", "health", "state", state] => {
+                self.checks(SubscriptionKey::ConsulCatalog, parse_state(state)?, &query).await
+            }
             _ => unsupported("Use Consul itself for the rest of its API."),
         }
     }
 
-    async fn read(&self, key: DataKey, query: &Query) -> Result<Arc<DataValue>, ApiError> {
+    async fn read(&self, key: SubscriptionKey, query: &Query) -> Result<Arc<SubscriptionValue>, ApiError> {
         self.permissions(query).await?;
         let value = self.catalog.read(key, query.blocking).await?;
         // The token may have been revoked while the query was blocked.
@@ -158,7 +160,7 @@ impl Api {
     }
 
     /// The instances that a query's parameters select. There are no network coordinates, so "near" means on that node.
-    fn select_instances<'a>(&self, value: &'a DataValue, query: &Query) -> Vec<InstanceWithNode<'a>> {
+    fn select_instances<'a>(&self, value: &'a SubscriptionValue, query: &Query) -> Vec<InstanceWithNode<'a>> {
         let mut instances = InstanceWithNode::list(value, None);
         instances
             .retain(|entry| self.node_matches(entry.node, query) && query.tags.iter().all(|tag| entry.has_tag(tag)));
@@ -176,11 +178,11 @@ impl Api {
             "Member": { "Name": name, "Addr": address },
             "Meta": { "external-source": "nomadd" },
         });
-        json_response(&DataValue::default(), &body)
+        json_response(&SubscriptionValue::default(), &body)
     }
 
     async fn datacenters(&self, query: &Query) -> Result<ApiResponse, ApiError> {
-        let value = self.read(DataKey::Nodes, query).await?;
+        let value = self.read(SubscriptionKey::Nodes, query).await?;
         let local = self.identity.datacenter.as_str();
         let datacenters: BTreeSet<&str> = value.nodes.iter().map(|node| node.datacenter.as_str()).collect();
         Ok(json_response(
@@ -190,7 +192,7 @@ impl Api {
     }
 
     async fn nodes(&self, query: &Query) -> Result<ApiResponse, ApiError> {
-        let value = self.read(DataKey::Nodes, query).await?;
+        let value = self.read(SubscriptionKey::Nodes, query).await?;
         let nodes = value.nodes.iter().filter(|node| self.node_matches(node, query));
         Ok(json_response(&value, &query.apply_filter(nodes.map(view::Node::new))?))
     }
@@ -214,11 +216,11 @@ impl Api {
             && query.filter.is_none()
             && self.identity.datacenter_filter(query.datacenter.as_deref()).is_none()
         {
-            let value = self.read(DataKey::ConsulServices, query).await?;
+            let value = self.read(SubscriptionKey::ConsulServices, query).await?;
             let services = value.services.iter().map(|service| (&service.service_name, &service.tags));
             return Ok(json_response(&value, &services.collect::<BTreeMap<_, _>>()));
         }
-        let value = self.read(DataKey::ConsulCatalog, query).await?;
+        let value = self.read(SubscriptionKey::ConsulCatalog, query).await?;
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
         for entry in self.select_instances(&value, query) {
             if query.filter.is_none() || query.matches(&view::CatalogService::new(entry))? {
@@ -228,7 +230,12 @@ impl Api {
         Ok(json_response(&value, &services))
     }
 
-    async fn checks(&self, key: DataKey, state: Option<CheckState>, query: &Query) -> Result<ApiResponse, ApiError> {
+    async fn checks(
+        &self,
+        key: SubscriptionKey,
+        state: Option<CheckState>,
+        query: &Query,
+    ) -> Result<ApiResponse, ApiError> {
         let value = self.read(key, query).await?;
         let node_checks = value.nodes.iter().filter(|node| self.node_matches(node, query)).map(view::Check::for_node);
         let checks =
@@ -250,7 +257,7 @@ fn header_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 
 /// The part of a value that a token may read. Without node access, it sees only the nodes that run its visible
 /// instances, without metadata.
-fn filter_by_permissions(value: &DataValue, permissions: &dyn Permissions) -> DataValue {
+fn filter_by_permissions(value: &SubscriptionValue, permissions: &dyn Permissions) -> SubscriptionValue {
     let allowed = value.instances.iter().filter(|instance| permissions.allows_services(&instance.namespace));
     let instances: Vec<_> = allowed.cloned().collect();
     let mut nodes = value.nodes.clone();
@@ -259,15 +266,15 @@ fn filter_by_permissions(value: &DataValue, permissions: &dyn Permissions) -> Da
         nodes.retain(|node| hosts.contains(&node.id));
         nodes.iter_mut().for_each(|node| node.meta = Default::default());
     }
-    DataValue { index: value.index, instances, nodes, ..DataValue::default() }
+    SubscriptionValue { index: value.index, instances, nodes, ..SubscriptionValue::default() }
 }
 
-fn service_key(name: &str) -> Result<DataKey, ApiError> {
-    Ok(DataKey::ConsulService { name: validate_name("service", name)?.to_ascii_lowercase().as_str().into() })
+fn service_key(name: &str) -> Result<SubscriptionKey, ApiError> {
+    Ok(SubscriptionKey::ConsulService { name: validate_name("service", name)?.to_ascii_lowercase().as_str().into() })
 }
 
-fn node_key(name: &str) -> Result<DataKey, ApiError> {
-    Ok(DataKey::Node { name: validate_name("node", name)?.into() })
+fn node_key(name: &str) -> Result<SubscriptionKey, ApiError> {
+    Ok(SubscriptionKey::Node { name: validate_name("node", name)?.into() })
 }
 
 fn validate_name<'a>(kind: &str, name: &'a str) -> Result<&'a str, ApiError> {
@@ -287,7 +294,7 @@ fn parse_state(state: &str) -> Result<Option<CheckState>, ApiError> {
     }
 }
 
-fn json_response(value: &DataValue, body: &impl Serialize) -> ApiResponse {
+fn json_response(value: &SubscriptionValue, body: &impl Serialize) -> ApiResponse {
     match serde_json::to_vec(body) {
         Ok(bytes) => response_with_index(value.index, bytes),
         Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, &error),

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
-use nomadd_model::{DataKey, DataValue};
+use nomadd_model::{SubscriptionKey, SubscriptionValue};
 use nomadd_runtime::Runtime;
 
 pub use self::forward::FORWARDED_TTL;
 pub(crate) use self::forward::Forwarder;
-use self::name::Lookup;
+use self::name::ParsedName;
 use self::records::{Answer, Question};
 use crate::catalog::{AgentIdentity, Catalog, CatalogError};
 
@@ -24,7 +24,7 @@ const HEADER_SIZE: usize = 12;
 /// The maximum size of a UDP response, whatever size a caller offers.
 const MAX_UDP_SIZE: u16 = 4096;
 /// Consul's limit for callers without EDNS.
-const MAX_PLAIN_UDP_ANSWERS: usize = 3;
+const MAX_NON_EDNS_ANSWERS: usize = 3;
 const MAX_EDNS_ANSWERS: usize = 256;
 const MAX_TCP_ANSWERS: usize = 2048;
 
@@ -74,7 +74,7 @@ impl Responder {
             _ => return reply(Answer::error(ResponseCode::NotImp)),
         };
         let limit = match (transport, &request.edns) {
-            (Transport::Udp, None) => MAX_PLAIN_UDP_ANSWERS,
+            (Transport::Udp, None) => MAX_NON_EDNS_ANSWERS,
             (Transport::Udp, Some(_)) => MAX_EDNS_ANSWERS,
             (Transport::Tcp, _) => MAX_TCP_ANSWERS,
         };
@@ -96,7 +96,8 @@ impl Responder {
             });
         }
         if caller != Caller::Redirected
-            && let Some(answer) = self.reverse_lookup(&question, &[DataKey::Nodes, DataKey::ConsulCatalog]).await
+            && let Some(answer) =
+                self.reverse_lookup(&question, &[SubscriptionKey::Nodes, SubscriptionKey::ConsulCatalog]).await
         {
             return reply(answer);
         }
@@ -107,7 +108,7 @@ impl Responder {
         // Reverse lookups are frequent, and must not subscribe every node to the whole catalog.
         if caller == Caller::Redirected
             && forwarded.as_deref().is_none_or(|response| forward::response_code(response) == ResponseCode::NXDomain)
-            && let Some(answer) = self.reverse_lookup(&question, &[DataKey::Nodes]).await
+            && let Some(answer) = self.reverse_lookup(&question, &[SubscriptionKey::Nodes]).await
         {
             return reply(answer);
         }
@@ -115,14 +116,20 @@ impl Responder {
     }
 
     /// Reads the catalog data that a lookup needs.
-    async fn read(&self, lookup: &Lookup) -> Result<Arc<DataValue>, CatalogError> {
+    async fn read(&self, lookup: &ParsedName) -> Result<Arc<SubscriptionValue>, CatalogError> {
         let key = match lookup {
-            Lookup::Service { name, namespace: None, .. } => DataKey::ConsulService { name: name.as_str().into() },
-            Lookup::Service { name, namespace: Some(namespace), .. } => {
+            ParsedName::Service { name, namespace: None, .. } => {
+                SubscriptionKey::ConsulService { name: name.as_str().into() }
+            }
+            ParsedName::Service { name, namespace: Some(namespace), .. } => {
                 return self.read_nomad_service(namespace, name).await;
             }
-            Lookup::Node { .. } => DataKey::Nodes,
-            Lookup::Apex | Lookup::NameServer | Lookup::Address(_) | Lookup::EmptyNonTerminal | Lookup::Unknown => {
+            ParsedName::Node { .. } => SubscriptionKey::Nodes,
+            ParsedName::Apex
+            | ParsedName::NameServer
+            | ParsedName::Address(_)
+            | ParsedName::EmptyNonTerminal
+            | ParsedName::Unknown => {
                 return Ok(Arc::default());
             }
         };
@@ -130,13 +137,13 @@ impl Responder {
     }
 
     /// Names of provider nomad are case-sensitive and those of DNS are not, so a miss is looked up in the list of names.
-    async fn read_nomad_service(&self, namespace: &str, name: &str) -> Result<Arc<DataValue>, CatalogError> {
-        let key = |name: &str| DataKey::NomadService { namespace: namespace.into(), name: name.into() };
+    async fn read_nomad_service(&self, namespace: &str, name: &str) -> Result<Arc<SubscriptionValue>, CatalogError> {
+        let key = |name: &str| SubscriptionKey::NomadService { namespace: namespace.into(), name: name.into() };
         let value = self.catalog.read(key(name), None).await?;
         if !value.instances.is_empty() {
             return Ok(value);
         }
-        let list = self.catalog.read(DataKey::NomadServices { namespace: namespace.into() }, None).await?;
+        let list = self.catalog.read(SubscriptionKey::NomadServices { namespace: namespace.into() }, None).await?;
         match list.services.iter().find(|service| service.service_name.eq_ignore_ascii_case(name)) {
             Some(service) => self.catalog.read(key(&service.service_name), None).await,
             None => Ok(value),
@@ -144,7 +151,7 @@ impl Responder {
     }
 
     /// For a PTR query, returns the name of the node or service at the address, if one of `keys` has it.
-    async fn reverse_lookup(&self, question: &Question<'_>, keys: &[DataKey]) -> Option<Answer> {
+    async fn reverse_lookup(&self, question: &Question<'_>, keys: &[SubscriptionKey]) -> Option<Answer> {
         let address = (question.record_type == RecordType::PTR).then(|| name::reverse_address(question.name))??;
         for key in keys {
             let value = self.catalog.read(key.clone(), None).await.ok()?;

@@ -7,12 +7,12 @@ mod cache;
 mod catalog;
 mod consul;
 mod dns;
+pub mod external_consul;
 mod listeners;
 pub mod resolved;
-pub mod upstream;
 
-pub use cache::{Cache, CacheFull, MAX_ON_DEMAND_KEYS, Source, SourceError, Updates, Watch};
+pub use cache::{Cache, CacheFull, CacheSource, MAX_ON_DEMAND_KEYS, SourceError, ValueStream, Watch};
 pub use catalog::{AgentIdentity, BlockingQuery, Catalog, CatalogError};
 pub use consul::backend::{Backend, BackendError, KvListing, Permissions};
 pub use dns::FORWARDED_TTL;
-pub use listeners::{Config, Listeners, Service};
+pub use listeners::{Config, ListenerKind, Listeners};

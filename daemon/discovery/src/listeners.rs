@@ -49,14 +49,14 @@ pub struct Listeners {
 
 /// One of the two services, with the async tasks that own its sockets and connections.
 struct BoundListener {
-    service: Service,
+    service: ListenerKind,
     address: SocketAddr,
     tasks: Tasks,
 }
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Service {
+pub enum ListenerKind {
     /// DNS over UDP and TCP.
     Dns,
     /// Consul's HTTP API.
@@ -84,8 +84,8 @@ impl Listeners {
         let responder = Arc::new(Responder { catalog, identity, forwarder, runtime: runtime.clone() });
         let listeners =
             Self { responder, api: Arc::clone(&api), bridge, runtime: runtime.clone(), bound: Mutex::default() };
-        listeners.open(Service::Dns, dns, |address, peers, tasks| listeners.serve_dns(address, peers, tasks));
-        listeners.open(Service::ConsulApi, consul_api, |address, peers, tasks| {
+        listeners.open(ListenerKind::Dns, dns, |address, peers, tasks| listeners.serve_dns(address, peers, tasks));
+        listeners.open(ListenerKind::ConsulApi, consul_api, |address, peers, tasks| {
             let (listener, api) = (bind_tcp(address, peers)?, Arc::clone(&api));
             let address = listener.local_addr()?;
             let serve = move |stream, _| consul::serve_connection(stream, Arc::clone(&api));
@@ -104,7 +104,7 @@ impl Listeners {
     }
 
     /// Where a service is served at the moment.
-    pub fn address(&self, service: Service) -> Option<SocketAddr> {
+    pub fn address(&self, service: ListenerKind) -> Option<SocketAddr> {
         let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
         bound.iter().find(|listener| listener.service == service).map(|listener| listener.address)
     }
@@ -119,7 +119,7 @@ impl Listeners {
     }
 
     /// Closes the listeners on these ports until the agent restarts, and returns when the ports are free.
-    pub async fn release_ports(&self, ports: &[u16]) {
+    pub async fn close_on_ports(&self, ports: &[u16]) {
         let is_affected = |listener: &BoundListener| ports.contains(&listener.address.port());
         let closing: Vec<Tasks> = {
             let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
@@ -138,7 +138,7 @@ impl Listeners {
 
     fn open(
         &self,
-        service: Service,
+        service: ListenerKind,
         address: Option<SocketAddr>,
         serve: impl Fn(SocketAddr, PeerPolicy, &Tasks) -> io::Result<SocketAddr>,
     ) {
@@ -187,11 +187,13 @@ impl Listeners {
 
 impl fmt::Debug for Listeners {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries([Service::Dns, Service::ConsulApi].map(|service| self.address(service))).finish()
+        f.debug_list()
+            .entries([ListenerKind::Dns, ListenerKind::ConsulApi].map(|service| self.address(service)))
+            .finish()
     }
 }
 
-impl Service {
+impl ListenerKind {
     const fn config_key(self) -> &'static str {
         match self {
             Self::Dns => "discovery.dns_address",
@@ -200,7 +202,7 @@ impl Service {
     }
 }
 
-impl fmt::Display for Service {
+impl fmt::Display for ListenerKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Dns => "DNS",

@@ -8,10 +8,10 @@ mod binds;
 mod capability;
 mod devices;
 mod files;
+mod filesystem_mounts;
 mod health;
 mod lifecycle;
 mod mounts;
-mod remote;
 mod seccomp;
 mod settings;
 mod spec;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nomadd_oci::wire::{Recoverability, Request};
-use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, Puller, Secret, Store, rootfs};
+use nomadd_oci::{Credentials, Digest, Image, ImageStore, Limits, Platform, Progress, Puller, Secret, rootfs};
 use nomadd_supervisor::{Handle, ProcessSpec, TaskHandleId};
 pub use nomadd_taskconfig::docker::DRIVER_NAMES;
 use nomadd_taskconfig::docker::image::ImageSource;
@@ -69,22 +69,22 @@ pub struct DriverEvent {
 impl Docker {
     /// Opens the image store in the given directory. Without a store or the image helper the driver is unavailable and
     /// reports why.
-    pub fn new(config: &DockerConfig, images: Option<&Path>) -> Self {
-        let helper = nomadd_oci::locate::find().map_err(|searched_paths| {
+    pub fn new(config: &DockerConfig, image_directory: Option<&Path>) -> Self {
+        let helper = nomadd_oci::locate::find_helper().map_err(|searched_paths| {
             nomadd_runtime::helper_binary::not_found_message("nomadd-image", &searched_paths)
         });
-        if let (Err(message), Some(_)) = (&helper, images) {
+        if let (Err(message), Some(_)) = (&helper, image_directory) {
             tracing::warn!("containers and artifacts are unavailable: {message}");
         }
         let open = || -> Result<Arc<Puller>, String> {
             if !config.enabled {
                 return Err("disabled".to_owned());
             }
-            let Some(images) = images else { return Err(String::new()) };
+            let Some(image_directory) = image_directory else { return Err(String::new()) };
             if !rustix::process::geteuid().is_root() {
                 return Err("Driver must run as root".to_owned());
             }
-            let store = Store::open(images).map_err(|error| error_chain(&error))?;
+            let store = ImageStore::open(image_directory).map_err(|error| error_chain(&error))?;
             Ok(Arc::new(Puller::new(helper?, store)))
         };
         Self { config: config.clone(), puller: open() }
@@ -130,7 +130,7 @@ impl Docker {
         mut emit: impl FnMut(DriverEvent),
     ) -> Result<Digest, PrepareError> {
         let puller = self.puller(driver)?;
-        let reader = ConfigReader::interpolated(driver, &keys::KEYS, config)?;
+        let reader = ConfigReader::from_interpolated(driver, &keys::KEYS, config)?;
         keys::reject_unsupported(&reader)?;
         let source = ImageSource::read(&reader)?;
         let platform = Platform::host();
@@ -195,7 +195,7 @@ impl Docker {
         let puller = self.puller(driver)?;
         let store = puller.store();
         let config = std::mem::take(&mut task.config);
-        let config = ConfigReader::interpolated(driver, &keys::KEYS, &config)?;
+        let config = ConfigReader::from_interpolated(driver, &keys::KEYS, &config)?;
         keys::reject_unsupported(&config)?;
         let name = config.string("image");
         let collected_error =
@@ -207,7 +207,7 @@ impl Docker {
         let image: Image =
             store.image(&digest, &Platform::host()).map_err(|error| host_error(&error))?.ok_or_else(collected_error)?;
         let container_id = task.id.cgroup_name();
-        remote::unmount_all(store, &container_id).map_err(|error| host_error(&error))?;
+        filesystem_mounts::unmount_all(store, &container_id).map_err(|error| host_error(&error))?;
         let rootfs = rootfs::create(store, &container_id, &image, puller.image_helper(), rootfs::LayerMode::Overlay);
         let rootfs = rootfs.map_err(|error| host_error(&error))?;
         drop(store_lock);
@@ -258,7 +258,7 @@ impl Docker {
 
     fn release_container(&self, container_id: &str) {
         let Ok(puller) = &self.puller else { return };
-        if let Err(error) = remote::unmount_all(puller.store(), container_id) {
+        if let Err(error) = filesystem_mounts::unmount_all(puller.store(), container_id) {
             // The root file system is kept too, so that the next `remove_orphans` retries.
             tracing::warn!(%error, container_id, "cannot unmount a container's volume");
         } else if let Err(error) = rootfs::release(puller.store(), container_id) {

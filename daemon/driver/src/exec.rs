@@ -25,7 +25,7 @@ impl Exec {
     /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
-        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
+        let config = ConfigReader::from_interpolated(NAME, &KEYS, &config)?;
         let program = Program { file: config.string("command").into(), arguments: config.strings("args") };
         self.0.prepare(task, &config, program)
     }

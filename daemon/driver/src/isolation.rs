@@ -13,12 +13,12 @@ use nomadd_supervisor::container::{
 use nomadd_supervisor::{ProcessSpec, users};
 use nomadd_taskconfig::capability;
 use nomadd_taskconfig::isolation::{
-    IsolationMode, check, is_normal_absolute, namespace_mode, read_capabilities, work_dir,
+    IsolationMode, check, is_normal_absolute, read_capabilities, read_namespace_mode, read_work_dir,
 };
 use nomadd_taskconfig::resources::ResourceOptions;
 use nomadd_text::error_chain;
 
-use crate::denied::DeniedIds;
+use crate::denied_ids::DeniedIds;
 use crate::host_user;
 use crate::registry::PrepareError;
 use crate::resources;
@@ -153,7 +153,7 @@ impl Isolation {
             mut env,
             user,
             task_directory,
-            alloc_directory,
+            shared_directory,
             volumes,
             image: _,
             network,
@@ -164,7 +164,7 @@ impl Isolation {
             kill_signal_origin: _,
             kill_timeout,
         } = task;
-        let rlimits = resources::apply(self.check(config)?, config, &mut limits)?;
+        let rlimits = resources::apply_limits(self.check(config)?, config, &mut limits)?;
         let user = match (user.filter(|user| !user.is_empty()), config.is_true("dynamic_user")) {
             (Some(user), true) => {
                 let reason = format!("cannot be combined with the task's user = {user:?}");
@@ -180,11 +180,11 @@ impl Isolation {
             }
             (user, false) => self.denied_ids.lookup_user(user.as_deref().unwrap_or(DEFAULT_USER))?,
         };
-        let login = host_user::set_login_variables(&mut env, &user);
-        let working_directory = work_dir(config)?;
+        let login_variables = host_user::set_login_variables(&mut env, &user);
+        let working_directory = read_work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
-        container.namespaces.pid = to_supervisor_mode(namespace_mode(config, "pid_mode")?.unwrap_or(self.pid));
-        container.namespaces.ipc = to_supervisor_mode(namespace_mode(config, "ipc_mode")?.unwrap_or(self.ipc));
+        container.namespaces.pid = to_supervisor_mode(read_namespace_mode(config, "pid_mode")?.unwrap_or(self.pid));
+        container.namespaces.ipc = to_supervisor_mode(read_namespace_mode(config, "ipc_mode")?.unwrap_or(self.ipc));
         container.namespaces.uts = NamespaceMode::Host;
         if let Some(name) = network.hostname {
             container.namespaces.uts = NamespaceMode::Private;
@@ -198,8 +198,8 @@ impl Isolation {
         let host_dirs = self.chroot_dirs.iter().filter(|(from, _)| from.exists());
         let flags = MountFlags { nosuid: true, noexec: false };
         container.mounts.extend(host_dirs.map(|(from, to)| Mount { flags, ..Mount::bind(from, to, Access::ReadOnly) }));
-        let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
-        container.mounts.push(Mount::bind_beneath(allocation, &alloc_directory, "/alloc"));
+        let allocation_root = shared_directory.parent().unwrap_or(&shared_directory);
+        container.mounts.push(Mount::bind_beneath(allocation_root, &shared_directory, "/alloc"));
         if !network.files.iter().any(|(_, to)| to == Path::new(RESOLV_CONF)) {
             container.mounts.extend(
                 fs::canonicalize(RESOLV_CONF)
@@ -229,9 +229,9 @@ impl Isolation {
             container.seccomp = Seccomp::Default;
         }
         let Program { file, arguments } = program;
-        let file = PathBuf::from(login.interpolate(&file.to_string_lossy()));
+        let file = PathBuf::from(login_variables.interpolate(&file.to_string_lossy()));
         nomadd_supervisor::program::make_executable(&file, &task_directory);
-        let arguments = arguments.iter().map(|argument| OsString::from(login.interpolate(argument)));
+        let arguments = arguments.iter().map(|argument| OsString::from(login_variables.interpolate(argument)));
         Ok(ProcessSpec {
             id,
             labels,

@@ -22,12 +22,12 @@ const JAVA: &str = "java";
 #[derive(Debug)]
 pub struct Java {
     isolation: Isolation,
-    version: Option<Version>,
+    version: Option<JvmVersion>,
 }
 
 /// The version information of the host's JVM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Version {
+pub struct JvmVersion {
     /// Such as `17.0.9`.
     pub version: String,
     /// Such as `OpenJDK Runtime Environment (build 17.0.9+9-Debian-1deb12u1)`.
@@ -43,14 +43,14 @@ impl Java {
     }
 
     /// Returns the JVM's version, or `None` if the host has no JVM.
-    pub fn version(&self) -> Option<&Version> {
+    pub fn version(&self) -> Option<&JvmVersion> {
         self.version.as_ref()
     }
 
     /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
-        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
+        let config = ConfigReader::from_interpolated(NAME, &KEYS, &config)?;
         let arguments = arguments(&config)?;
         self.isolation.prepare(task, &config, Program { file: JAVA.into(), arguments })
     }
@@ -74,7 +74,7 @@ fn arguments(config: &ConfigReader<'_>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Detects the JVM from its `release` file, or else by running it once.
-fn detect_version() -> Option<Version> {
+fn detect_version() -> Option<JvmVersion> {
     let path = std::env::var("PATH").ok();
     let java = program::find(JAVA, Path::new("/"), &[], path.as_deref()).ok()?;
     read_release_file(&java).or_else(|| {
@@ -102,7 +102,7 @@ fn run_version_command(java: &Path) -> Option<String> {
 }
 
 /// Reads the version from the `release` file in the JVM's home directory.
-fn read_release_file(java: &Path) -> Option<Version> {
+fn read_release_file(java: &Path) -> Option<JvmVersion> {
     let home: PathBuf = fs::canonicalize(java).ok()?.parent()?.parent()?.to_owned();
     let text = fs::read_to_string(home.join("release")).ok()?;
     let value = |key: &str| {
@@ -112,15 +112,15 @@ fn read_release_file(java: &Path) -> Option<Version> {
     let version = value("JAVA_VERSION")?;
     let build = value("JAVA_RUNTIME_VERSION").unwrap_or_else(|| version.clone());
     let runtime = format!("OpenJDK Runtime Environment (build {build})");
-    Some(Version { version, runtime, vm: format!("OpenJDK 64-Bit Server VM (build {build})") })
+    Some(JvmVersion { version, runtime, vm: format!("OpenJDK 64-Bit Server VM (build {build})") })
 }
 
 /// Parses the three lines of `java -version`.
-fn parse_version_output(text: &str) -> Option<Version> {
+fn parse_version_output(text: &str) -> Option<JvmVersion> {
     let mut lines = text.lines().filter(|line| !line.starts_with("Picked up"));
     let version = lines.next()?.split('"').nth(1)?.to_owned();
     let mut line = || lines.next().unwrap_or_default().trim().to_owned();
-    Some(Version { version, runtime: line(), vm: line() })
+    Some(JvmVersion { version, runtime: line(), vm: line() })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Task drivers: each turns a task's `config` block into something to run. There is one module per driver, and
-//! [`Registry`] dispatches to them.
+//! [`DriverRegistry`] dispatches to them.
 //!
 //! A driver validates the configuration and returns a process specification for `nomadd_supervisor`, which starts and
 //! monitors processes; `mock_driver` returns an in-process task instead. The client calls this crate, which knows
 //! nothing about allocation runners.
 
-mod denied;
+mod denied_ids;
 pub mod docker;
 pub mod exec;
 pub mod host_user;
@@ -31,6 +31,6 @@ pub use nomadd_oci::store::remove_tree;
 pub use nomadd_taskconfig::schema;
 pub use qemu::QemuConfig;
 pub use raw_exec::RawExecConfig;
-pub use registry::{Capabilities, DriverConfig, Fingerprint, LaunchSpec, PrepareError, Registry};
+pub use registry::{Capabilities, DriverConfig, DriverRegistry, Fingerprint, LaunchSpec, PrepareError};
 pub use schema::ConfigError;
 pub use task::{KillSignalOrigin, TaskContext, TaskNetwork, TaskVolume};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use nomadd_model::Time;
 use nomadd_runtime::{Runtime, TaskKind};
-use nomadd_supervisor::logs::{Rotation, Stream, Writer};
+use nomadd_supervisor::logs::{OutputStream, Rotation, Writer};
 use nomadd_supervisor::{
     ExecError, ExecRequest, ExecSession, ExitStatus, Handle, LogSpec, Process, SignalError, StartError, StatsError,
     TaskHandleId, TaskWarnings, Usage,
@@ -40,7 +40,7 @@ pub struct MockSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Output {
-    stream: Stream,
+    stream: OutputStream,
     text: String,
     repeat: u64,
     interval: Duration,
@@ -49,7 +49,7 @@ struct Output {
 impl MockSpec {
     /// Reads a task's configuration.
     pub fn read(id: TaskHandleId, config: &Value, log: LogSpec) -> Result<Self, ConfigError> {
-        let config = ConfigReader::interpolated(NAME, &KEYS, config)?;
+        let config = ConfigReader::from_interpolated(NAME, &KEYS, config)?;
         let non_empty_text = |key: &str| Some(config.string(key)).filter(|text| !text.is_empty());
         let duration = |key: &str| config.duration(key).unwrap_or_default();
         let read_i32 = |key: &str| {
@@ -57,7 +57,7 @@ impl MockSpec {
             i32::try_from(number).map_err(|_| config.error(key, &format!("is out of range: {number}")))
         };
         let mut output = Vec::new();
-        for stream in [Stream::Stdout, Stream::Stderr] {
+        for stream in [OutputStream::Stdout, OutputStream::Stderr] {
             if let Some(text) = non_empty_text(&format!("{stream}_string")) {
                 let repeat = config.number(&format!("{stream}_repeat")).unwrap_or(0);
                 let repeat = u64::try_from(repeat).unwrap_or(0);
@@ -132,7 +132,7 @@ impl MockSpec {
         let start = Instant::now();
         let exit_at = start + run_for;
         let plugin_exit_at = self.plugin_exit_after.map(|delay| start + delay);
-        let mut killed_at: Option<(Instant, StopOutcome)> = None;
+        let mut pending_stop: Option<(Instant, StopOutcome)> = None;
         let mut stop_rx_closed = false;
         let mut writing = Box::pin(self.write_output(runtime));
         let mut output_done = self.output.is_empty();
@@ -145,13 +145,13 @@ impl MockSpec {
                     None => stop_rx_closed = true,
                     Some(StopRequest { delay, outcome }) => {
                         let deadline = Instant::now() + delay;
-                        if killed_at.is_none_or(|(earlier, _)| deadline < earlier) {
-                            killed_at = Some((deadline, outcome));
+                        if pending_stop.is_none_or(|(earlier, _)| deadline < earlier) {
+                            pending_stop = Some((deadline, outcome));
                         }
                     }
                 },
-                () = sleep_until(killed_at.map_or(exit_at, |(deadline, _)| deadline)), if killed_at.is_some() => {
-                    return match killed_at {
+                () = sleep_until(pending_stop.map_or(exit_at, |(deadline, _)| deadline)), if pending_stop.is_some() => {
+                    return match pending_stop {
                         Some((_, StopOutcome::Killed)) => ExitStatus { exit_code: 137, signal: 9, ..ExitStatus::default() },
                         _ => self.configured_status(),
                     };

@@ -76,7 +76,7 @@ impl Qemu {
             mut env,
             user,
             task_directory,
-            alloc_directory,
+            shared_directory,
             volumes,
             image: _,
             network,
@@ -87,15 +87,15 @@ impl Qemu {
             kill_signal_origin: _,
             kill_timeout,
         } = task;
-        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
+        let config = ConfigReader::from_interpolated(NAME, &KEYS, &config)?;
         let emulator = self.resolve_emulator(&config)?;
-        let (image, format) = self.resolve_image(&config, &task_directory, &alloc_directory)?;
+        let (image, format) = self.resolve_image(&config, &task_directory, &shared_directory)?;
         let mut arguments = {
             // QEMU listens on the mapped port in a group network, and on the host port otherwise. The variables with
             // these two prefixes keep port labels such as `http-api` unchanged in their names.
             let port_prefix = if network.namespace.is_some() { "NOMAD_ALLOC_PORT_" } else { "NOMAD_HOST_ADDR_" };
             let port = |label: &str| env.get(&format!("{port_prefix}{label}"))?.rsplit(':').next()?.parse().ok();
-            arguments(&config, &image, format, &format!("{id}"), &limits, port)?
+            emulator_arguments(&config, &image, format, &format!("{id}"), &limits, port)?
         };
         for volume in volumes {
             arguments.extend(["-virtfs".into(), virtfs_argument(volume)?]);
@@ -150,7 +150,7 @@ impl Qemu {
         &self,
         config: &ConfigReader<'_>,
         task_directory: &Path,
-        alloc_directory: &Path,
+        shared_directory: &Path,
     ) -> Result<(PathBuf, &'static str), ConfigError> {
         let configured = config.string("image_path");
         let open_error = |error: io::Error| {
@@ -162,7 +162,7 @@ impl Qemu {
         if self.config.image_paths.iter().any(|directory| is_in(Path::new(directory))) {
             return Ok((canonical, ""));
         }
-        if is_in(task_directory) || is_in(alloc_directory) {
+        if is_in(task_directory) || is_in(shared_directory) {
             let reason = format!(
                 "is {configured:?}, which refers to other files; only images in the agent's image_paths may do that"
             );
@@ -227,7 +227,7 @@ fn memory_limit(config: &ConfigReader<'_>, limits: &Limits) -> u64 {
 }
 
 /// Builds the emulator's arguments. The job's `args` are appended later.
-fn arguments(
+fn emulator_arguments(
     config: &ConfigReader<'_>,
     image: &Path,
     format: &str,
@@ -384,7 +384,7 @@ mod tests {
         let guest = Limits { memory_bytes: Some(512 << 20), ..Limits::default() };
         let limit_mb = |accelerator: &str, limits: &Limits| {
             let config = json!({"image_path": "x", "accelerator": accelerator});
-            memory_limit(&ConfigReader::interpolated(NAME, &KEYS, &config).unwrap(), limits) >> 20
+            memory_limit(&ConfigReader::from_interpolated(NAME, &KEYS, &config).unwrap(), limits) >> 20
         };
         assert_eq!((limit_mb("", &guest), limit_mb("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
         assert_eq!(limit_mb("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "memory_max of 0 means unlimited");

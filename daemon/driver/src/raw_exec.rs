@@ -10,7 +10,7 @@ use nomadd_supervisor::{CgroupOverride, ProcessSpec, program};
 use nomadd_taskconfig::isolation::is_normal_absolute;
 use nomadd_taskconfig::raw_exec::{KEYS, check, oom_score_adj, work_dir};
 
-use crate::denied::DeniedIds;
+use crate::denied_ids::DeniedIds;
 use crate::host_user;
 use crate::isolation::sort_outermost_first;
 use crate::registry::{DriverState, PrepareError};
@@ -67,7 +67,7 @@ impl RawExec {
             mut env,
             user,
             task_directory,
-            alloc_directory: _,
+            shared_directory: _,
             volumes,
             image: _,
             // The client sets the network namespace later. The network's files, such as `/etc/hosts`, apply only to
@@ -80,11 +80,11 @@ impl RawExec {
             kill_signal_origin: _,
             kill_timeout,
         } = task;
-        let config = ConfigReader::interpolated(NAME, &KEYS, &config)?;
-        let rlimits = resources::apply(check(&config)?, &config, &mut limits)?;
+        let config = ConfigReader::from_interpolated(NAME, &KEYS, &config)?;
+        let rlimits = resources::apply_limits(check(&config)?, &config, &mut limits)?;
         let user = user.filter(|user| !user.is_empty());
         let resolved_user = self.check_user(user.as_deref())?.filter(|_| user.is_some());
-        let login = resolved_user
+        let login_variables = resolved_user
             .map(|resolved_user| host_user::set_login_variables(&mut env, &resolved_user))
             .unwrap_or_default();
         let (work_dir, oom_score_adj) = (work_dir(&config)?, oom_score_adj(&config)?);
@@ -92,12 +92,13 @@ impl RawExec {
         let is_denied =
             |name: &str| self.denied_variables.iter().chain(&denied).any(|pattern| glob_matches(pattern, name));
         let env: std::collections::BTreeMap<_, _> = env.into_iter().filter(|(name, _)| !is_denied(name)).collect();
-        let command = login.interpolate(&config.string("command"));
+        let command = login_variables.interpolate(&config.string("command"));
         let local = task_directory.join("local");
         let path = env.get("PATH").map(String::as_str);
         program::make_executable(Path::new(&command), &task_directory);
         let program = program::find(&command, &task_directory, &[&local, &task_directory], path)?;
-        let arguments = config.strings("args").into_iter().map(|argument| OsString::from(login.interpolate(&argument)));
+        let arguments =
+            config.strings("args").into_iter().map(|argument| OsString::from(login_variables.interpolate(&argument)));
         let mounts = volume_mounts(volumes, &task_directory)?;
         Ok(ProcessSpec {
             id,

@@ -218,7 +218,7 @@ impl PrepareError {
 
 /// The drivers of this node.
 #[derive(Debug)]
-pub struct Registry {
+pub struct DriverRegistry {
     docker: Docker,
     raw_exec: RawExec,
     qemu: Qemu,
@@ -230,7 +230,7 @@ pub struct Registry {
     isolation_error: Option<&'static str>,
 }
 
-impl Registry {
+impl DriverRegistry {
     /// Validates the plugin configurations and detects the drivers.
     pub fn new(config: &DriverConfig) -> Result<Self, ConfigError> {
         let mut docker = Docker::new(&config.docker, config.image_dir.as_deref());
@@ -411,12 +411,12 @@ impl Registry {
     }
 
     /// Removes images that have been unused for `image_delay`. Blocks, possibly for minutes.
-    pub fn collect_old_images(&self) {
+    pub fn collect_expired_images(&self) {
         self.docker.collect_expired_images();
     }
 
     /// Removes all unused images. Blocks.
-    pub fn collect_garbage(&self) {
+    pub fn collect_all_unused_images(&self) {
         self.docker.collect_all_unused_images();
     }
 
@@ -428,7 +428,7 @@ impl Registry {
     /// Prepares a task for its start. Blocks on small files and the user database, so call it on a blocking thread.
     pub fn prepare(&self, driver: &str, task: TaskContext) -> Result<LaunchSpec, PrepareError> {
         if !self.available().contains(&driver) {
-            let hint = nomadd_taskconfig::intended_driver(driver, self.available());
+            let hint = nomadd_taskconfig::suggest_driver_name(driver, self.available());
             return Err(PrepareError::NoDriver { driver: driver.to_owned(), hint });
         }
         // The disk may have been unmounted since the node advertised the volume.
@@ -478,9 +478,10 @@ pub fn validate_config(driver: &str, config: &Value) -> Result<(), nomadd_taskco
 mod tests {
     use super::*;
 
-    fn registry(raw_exec: DriverState) -> Registry {
+    fn registry(raw_exec: DriverState) -> DriverRegistry {
         let raw_exec = RawExecConfig { enabled: raw_exec == DriverState::Enabled, ..RawExecConfig::default() };
-        Registry::new(&DriverConfig { raw_exec, mock_driver: DriverState::Enabled, ..DriverConfig::default() }).unwrap()
+        DriverRegistry::new(&DriverConfig { raw_exec, mock_driver: DriverState::Enabled, ..DriverConfig::default() })
+            .unwrap()
     }
 
     #[test]

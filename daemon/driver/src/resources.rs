@@ -7,19 +7,19 @@ use nomadd_taskconfig::resources::{DiskOperation, ResourceOptions, Ulimit};
 use crate::schema::{ConfigError, ConfigReader};
 
 /// Adds the configured cgroup limits to `limits`, and returns the rlimits.
-pub(crate) fn apply(
+pub(crate) fn apply_limits(
     options: ResourceOptions,
     config: &ConfigReader<'_>,
     limits: &mut Limits,
 ) -> Result<Vec<Rlimit>, ConfigError> {
-    let ResourceOptions { cpu_hard_limit, pids, nice, io_weight, disks, ulimit } = options;
+    let ResourceOptions { cpu_hard_limit, pids, nice, io_weight, disk_limits, ulimit } = options;
     if cpu_hard_limit {
         let quota = limits.quota_from_shares();
         let reason = "needs cpu in the task's resources, and a host with a known CPU frequency";
         limits.cpu_quota = Some(quota.ok_or_else(|| config.error("cpu_hard_limit", reason))?);
     }
     (limits.pids, limits.nice, limits.io_weight) = (pids, nice, io_weight);
-    for (key, path, kind, max) in disks {
+    for (key, path, kind, max) in disk_limits {
         let disk = disk_for_path(&path).map_err(|error| {
             config.error(key, &format!("names {}, which is not on a block device: {error}", path.display()))
         })?;
@@ -41,18 +41,18 @@ pub(crate) fn rlimits(ulimit: Vec<Ulimit>) -> Vec<Rlimit> {
 
 #[cfg(test)]
 mod tests {
-    use nomadd_taskconfig::resources::{RAISES_PRIORITY, concat_keys};
+    use nomadd_taskconfig::resources::{RAISES_PRIORITY_REASON, with_resource_keys};
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::schema::Key;
+    use crate::schema::ConfigKey;
 
-    const KEYS: [Key; 9] = concat_keys([]);
+    const KEYS: [ConfigKey; 9] = with_resource_keys([]);
 
     fn limits(config: &Value) -> Result<(Limits, Vec<Rlimit>), String> {
-        let reader = ConfigReader::interpolated("d", &KEYS, config).map_err(|error| error.to_string())?;
+        let reader = ConfigReader::from_interpolated("d", &KEYS, config).map_err(|error| error.to_string())?;
         let mut limits = Limits { cpu_shares: 500, core_mhz: 2000, ..Limits::default() };
-        let parsed = ResourceOptions::read(&reader).and_then(|options| apply(options, &reader, &mut limits));
+        let parsed = ResourceOptions::read(&reader).and_then(|options| apply_limits(options, &reader, &mut limits));
         parsed.map(|ulimit| (limits, ulimit)).map_err(|error| error.to_string())
     }
 
@@ -86,12 +86,14 @@ mod tests {
     #[test]
     fn limits_that_raise_cpu_priority_are_detected() {
         let cpu_priority_key = |config: Value| {
-            ResourceOptions::read(&ConfigReader::interpolated("d", &KEYS, &config).unwrap()).unwrap().cpu_priority_key()
+            ResourceOptions::read(&ConfigReader::from_interpolated("d", &KEYS, &config).unwrap())
+                .unwrap()
+                .cpu_priority_key()
         };
         for limit in ["rtprio", "nice"] {
             assert_eq!(
                 cpu_priority_key(json!({"ulimit": {limit: "0:99"}})),
-                Some(("ulimit", RAISES_PRIORITY)),
+                Some(("ulimit", RAISES_PRIORITY_REASON)),
                 "{limit}"
             );
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nomadd_supervisor::container::{Access, Propagation};
-use nomadd_supervisor::{Labels, Limits, LogSpec, TaskHandleId};
+use nomadd_supervisor::{Limits, LogSpec, TaskHandleId, TaskLabels};
 use serde_json::Value;
 
 /// A task to prepare.
@@ -14,7 +14,7 @@ pub struct TaskContext {
     /// The allocation and task.
     pub id: TaskHandleId,
     /// The job, group and node that the task belongs to.
-    pub labels: Labels,
+    pub labels: TaskLabels,
     /// The task's `config` block.
     pub config: Value,
     /// The whole environment.
@@ -24,7 +24,7 @@ pub struct TaskContext {
     /// The task's directory, `<alloc dir>/<task>`.
     pub task_directory: PathBuf,
     /// The directory that the allocation's tasks share, `<alloc dir>/alloc`.
-    pub alloc_directory: PathBuf,
+    pub shared_directory: PathBuf,
     /// The volume mounts.
     pub volumes: Vec<TaskVolume>,
     /// The manifest digest of the pulled image.

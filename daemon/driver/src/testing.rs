@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nomadd_supervisor::{Labels, Limits, LogSpec, TaskHandleId};
+use nomadd_supervisor::{Limits, LogSpec, TaskHandleId, TaskLabels};
 use serde_json::Value;
 
 use crate::task::{KillSignalOrigin, TaskContext, TaskNetwork};
@@ -11,12 +11,12 @@ use crate::task::{KillSignalOrigin, TaskContext, TaskNetwork};
 pub fn test_task_context(config: Value) -> TaskContext {
     TaskContext {
         id: TaskHandleId::new("a", "web"),
-        labels: Labels::default(),
+        labels: TaskLabels::default(),
         config,
         env: BTreeMap::from([("PATH".into(), "/bin".into()), ("AWS_KEY".into(), "k".into()), ("A".into(), "b".into())]),
         user: None,
         task_directory: "/usr".into(),
-        alloc_directory: "/tmp".into(),
+        shared_directory: "/tmp".into(),
         volumes: Vec::new(),
         image: None,
         network: TaskNetwork::default(),

@@ -14,15 +14,15 @@ use crate::{docker, exec, java, qemu};
 /// `plugin_pids_limit` is the `pids_limit` of the docker plugin, or 0.
 pub(crate) fn for_task(driver: &str, task: &TaskContext, plugin_pids_limit: u64) -> Vec<String> {
     let warnings = match driver {
-        exec::NAME => {
-            ConfigReader::interpolated(driver, &EXEC_KEYS, &task.config).map(|config| isolation_warnings(&config, task))
-        }
-        java::NAME => {
-            ConfigReader::interpolated(driver, &JAVA_KEYS, &task.config).map(|config| isolation_warnings(&config, task))
-        }
+        exec::NAME => ConfigReader::from_interpolated(driver, &EXEC_KEYS, &task.config)
+            .map(|config| isolation_warnings(&config, task)),
+        java::NAME => ConfigReader::from_interpolated(driver, &JAVA_KEYS, &task.config)
+            .map(|config| isolation_warnings(&config, task)),
         qemu::NAME => return qemu_warnings(task),
-        name if docker::DRIVER_NAMES.contains(&name) => ConfigReader::interpolated(driver, &keys::KEYS, &task.config)
-            .and_then(|config| container_warnings(&config, task, plugin_pids_limit)),
+        name if docker::DRIVER_NAMES.contains(&name) => {
+            ConfigReader::from_interpolated(driver, &keys::KEYS, &task.config)
+                .and_then(|config| container_warnings(&config, task, plugin_pids_limit))
+        }
         _ => return Vec::new(),
     };
     warnings.unwrap_or_default().iter().map(ToString::to_string).collect()

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use nomadd_driver::registry::{DriverState, Support};
 use nomadd_driver::{
-    DriverConfig, KillSignalOrigin, LaunchSpec, MockSpec, RawExecConfig, Registry, TaskContext, TaskNetwork,
+    DriverConfig, DriverRegistry, KillSignalOrigin, LaunchSpec, MockSpec, RawExecConfig, TaskContext, TaskNetwork,
 };
 use nomadd_runtime::Runtime;
-use nomadd_supervisor::logs::{Stream, list};
-use nomadd_supervisor::{ExitStatus, Handle, Labels, Limits, LogSpec, SignalError, StartError, TaskHandleId};
+use nomadd_supervisor::logs::{OutputStream, list};
+use nomadd_supervisor::{ExitStatus, Handle, Limits, LogSpec, SignalError, StartError, TaskHandleId, TaskLabels};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -104,8 +104,8 @@ async fn output_is_written_and_repeated_into_the_log_files() {
     let spec = MockSpec::read(TaskHandleId::new("a", "web"), &config, log_spec(&dir)).unwrap();
     spec.start(&Runtime::simulated(1)).await.unwrap().wait().await;
     let read = |stream| std::fs::read_to_string(&list(&dir, "web", stream).unwrap()[0].path).unwrap();
-    assert_eq!(read(Stream::Stdout), "tick\n".repeat(4));
-    assert_eq!(read(Stream::Stderr), "once");
+    assert_eq!(read(OutputStream::Stdout), "tick\n".repeat(4));
+    assert_eq!(read(OutputStream::Stderr), "once");
     std::fs::remove_dir_all(&dir).unwrap();
 }
 
@@ -126,16 +126,16 @@ async fn ten_thousand_mock_tasks_run_at_once() {
 fn registry_prepares_known_drivers_and_rejects_unknown_ones() {
     let raw_exec = RawExecConfig { enabled: true, ..RawExecConfig::default() };
     let registry =
-        Registry::new(&DriverConfig { raw_exec, mock_driver: DriverState::Enabled, ..DriverConfig::default() })
+        DriverRegistry::new(&DriverConfig { raw_exec, mock_driver: DriverState::Enabled, ..DriverConfig::default() })
             .unwrap();
     let context = |config: Value| TaskContext {
         id: TaskHandleId::new("a", "web"),
-        labels: Labels::default(),
+        labels: TaskLabels::default(),
         config,
         env: BTreeMap::new(),
         user: None,
         task_directory: PathBuf::from("/tmp"),
-        alloc_directory: PathBuf::from("/tmp"),
+        shared_directory: PathBuf::from("/tmp"),
         volumes: Vec::new(),
         image: None,
         network: TaskNetwork::default(),

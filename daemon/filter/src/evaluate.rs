@@ -59,7 +59,7 @@ pub(super) fn evaluate_expression(
         Expression::Match { selector, operator } => {
             apply_operator(selector, operator, select(selector, object, bindings)?)
         }
-        Expression::Quantifier { all, selector, names, inner } => {
+        Expression::Quantifier { all, selector, bound_names, inner } => {
             let found = select(selector, object, bindings)?;
             let pairs: Vec<(Value, &Value)> = match found {
                 Some(Value::Array(items)) => {
@@ -75,7 +75,7 @@ pub(super) fn evaluate_expression(
             let is_map = matches!(found, Some(Value::Object(_)));
             for (key, item) in pairs {
                 let mut inner_bindings = bindings.to_vec();
-                match names.as_slice() {
+                match bound_names.as_slice() {
                     // With one name a list gives its items, a map its keys.
                     [name] => {
                         inner_bindings.push((name, if is_map { Cow::Owned(key) } else { Cow::Borrowed(item) }));
@@ -220,5 +220,5 @@ fn type_mismatch(operator: &'static str, selector: &[String], value: &Value) -> 
         Value::Array(_) => "a list",
         Value::Object(_) => "an object",
     };
-    FilterError::Mismatch { operator, path: selector.join("."), found }
+    FilterError::TypeMismatch { operator, path: selector.join("."), found }
 }

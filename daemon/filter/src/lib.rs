@@ -61,7 +61,7 @@ pub enum FilterError {
     },
     /// The operator does not apply to the field's type.
     #[error("{operator} cannot be used with {path}, which is {found}")]
-    Mismatch {
+    TypeMismatch {
         /// The operator.
         operator: &'static str,
         /// The field.
@@ -104,7 +104,7 @@ enum Expression {
     Or(Box<Expression>, Box<Expression>),
     Not(Box<Expression>),
     Match { selector: Vec<String>, operator: Operator },
-    Quantifier { all: bool, selector: Vec<String>, names: Vec<String>, inner: Box<Expression> },
+    Quantifier { all: bool, selector: Vec<String>, bound_names: Vec<String>, inner: Box<Expression> },
 }
 
 impl Expression {

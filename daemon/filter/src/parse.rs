@@ -103,9 +103,9 @@ impl<'a> Parser<'a> {
         if !self.eat_keyword("as") {
             return Err(self.syntax_error("\"as\" was expected"));
         }
-        let mut names = vec![self.parse_name()?];
+        let mut bound_names = vec![self.parse_name()?];
         if self.eat_symbol(",") {
-            names.push(self.parse_name()?);
+            bound_names.push(self.parse_name()?);
         }
         if !self.eat_symbol("{") {
             return Err(self.syntax_error("\"{\" was expected"));
@@ -114,7 +114,7 @@ impl<'a> Parser<'a> {
         if !self.eat_symbol("}") {
             return Err(self.syntax_error("\"}\" was expected"));
         }
-        Ok(Expression::Quantifier { all, selector, names, inner })
+        Ok(Expression::Quantifier { all, selector, bound_names, inner })
     }
 
     fn parse_match(&mut self) -> Result<Expression, FilterError> {

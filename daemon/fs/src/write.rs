@@ -26,11 +26,11 @@ pub fn write_atomic(
     durability: Durability,
 ) -> io::Result<()> {
     let path = path.as_ref();
-    write_atomic_via(parent_directory(path), path, bytes.as_ref(), mode, durability)
+    write_atomic_via_directory(parent_directory(path), path, bytes.as_ref(), mode, durability)
 }
 
 /// Like [`write_atomic`], but creates the temporary file in `temp_directory`, which must be on the same filesystem.
-pub fn write_atomic_via(
+pub fn write_atomic_via_directory(
     temp_directory: &Path,
     path: &Path,
     bytes: &[u8],

@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
 use nomadd_model::SharedStr;
 
-use crate::identity::{Identity, MAX_NAME_LENGTH};
+use crate::identity::{MAX_NAME_LENGTH, MemberIdentity};
 
 /// An error encoding or decoding a header or member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -50,10 +50,10 @@ const GOSSIP: u8 = 9;
 const BROADCAST: u8 = 10;
 const TURN_UNDEAD: u8 = 11;
 
-impl foca::Codec<Identity> for Codec {
+impl foca::Codec<MemberIdentity> for Codec {
     type Error = CodecError;
 
-    fn encode_header(&mut self, header: &Header<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
+    fn encode_header(&mut self, header: &Header<MemberIdentity>, mut buf: impl BufMut) -> Result<(), CodecError> {
         self.incarnation.store(header.src_incarnation, Ordering::Relaxed);
         put_identity(&header.src, &mut buf)?;
         put_identity(&header.dst, &mut buf)?;
@@ -89,7 +89,7 @@ impl foca::Codec<Identity> for Codec {
         Ok(())
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, CodecError> {
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<MemberIdentity>, CodecError> {
         let src = get_identity(&mut buf)?;
         let dst = get_identity(&mut buf)?;
         let src_incarnation = get_u16(&mut buf)?;
@@ -122,7 +122,7 @@ impl foca::Codec<Identity> for Codec {
         Ok(Header { src, src_incarnation, dst, message })
     }
 
-    fn encode_member(&mut self, member: &Member<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
+    fn encode_member(&mut self, member: &Member<MemberIdentity>, mut buf: impl BufMut) -> Result<(), CodecError> {
         if buf.remaining_mut() < encoded_length(member.id()) + 3 {
             return Err(CodecError::Full);
         }
@@ -136,7 +136,7 @@ impl foca::Codec<Identity> for Codec {
         Ok(())
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Identity>, CodecError> {
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<MemberIdentity>, CodecError> {
         let id = get_identity(&mut buf)?;
         let incarnation = get_u16(&mut buf)?;
         let state = match get_u8(&mut buf)? {
@@ -154,11 +154,11 @@ fn put_probe(kind: u8, number: u8, buf: &mut impl BufMut) {
     buf.put_u8(number);
 }
 
-fn encoded_length(identity: &Identity) -> usize {
+fn encoded_length(identity: &MemberIdentity) -> usize {
     1 + identity.name.len() + 8 + 1 + if identity.address.is_ipv4() { 4 } else { 16 } + 2
 }
 
-fn put_identity(identity: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
+fn put_identity(identity: &MemberIdentity, buf: &mut impl BufMut) -> Result<(), CodecError> {
     if buf.remaining_mut() < encoded_length(identity) {
         return Err(CodecError::Full);
     }
@@ -179,7 +179,7 @@ fn put_identity(identity: &Identity, buf: &mut impl BufMut) -> Result<(), CodecE
     Ok(())
 }
 
-fn get_identity(buf: &mut impl Buf) -> Result<Identity, CodecError> {
+fn get_identity(buf: &mut impl Buf) -> Result<MemberIdentity, CodecError> {
     let length = usize::from(get_u8(buf)?);
     if length > MAX_NAME_LENGTH || buf.remaining() < length {
         return Err(CodecError::Malformed);
@@ -194,7 +194,7 @@ fn get_identity(buf: &mut impl Buf) -> Result<Identity, CodecError> {
         6 => IpAddr::from(get_array::<16>(buf)?),
         _ => return Err(CodecError::Malformed),
     };
-    let identity = Identity { name, address: SocketAddr::new(ip, get_u16(buf)?), generation };
+    let identity = MemberIdentity { name, address: SocketAddr::new(ip, get_u16(buf)?), generation };
     if identity.is_valid() { Ok(identity) } else { Err(CodecError::Malformed) }
 }
 

@@ -10,21 +10,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::Codec;
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::keyring::Keyring;
 use crate::seal::{self, DATAGRAM_AAD};
 use crate::wire::{
-    Announcement, BroadcastKind, Entry, KeyOperation, NameConflict, Request, Response, State, WireKey, decode, encode,
+    Announcement, AnnouncementBody, KeyOperation, MemberEntry, MemberState, NameConflict, Request, Response, WireKey,
+    decode, encode,
 };
 
 const KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 
-pub(crate) fn identity(name: &str, address: &str) -> Identity {
-    Identity { name: name.into(), address: address.parse().unwrap(), generation: 7 }
+pub(crate) fn identity(name: &str, address: &str) -> MemberIdentity {
+    MemberIdentity { name: name.into(), address: address.parse().unwrap(), generation: 7 }
 }
 
 /// A packet header of every kind.
-pub(crate) fn headers() -> Vec<Header<Identity>> {
+pub(crate) fn headers() -> Vec<Header<MemberIdentity>> {
     let (a, b, c) = (identity("a.global", "10.0.0.1:4648"), identity("b", "[fd00::2]:1"), identity("c", "127.0.0.1:9"));
     let messages = [
         Message::Ping(3),
@@ -43,9 +44,9 @@ pub(crate) fn headers() -> Vec<Header<Identity>> {
     messages.into_iter().map(header).collect()
 }
 
-fn entry(state: State) -> Entry {
+fn entry(state: MemberState) -> MemberEntry {
     let tags = [("role".into(), "nomad".into())].into();
-    Entry {
+    MemberEntry {
         identity: identity("a.global", "10.0.0.1:4648"),
         incarnation: 3,
         state,
@@ -74,7 +75,7 @@ fn messages_of_every_release_decode() {
     let mut fixtures = GoldenFiles::new(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     let (a, b) = (identity("a.global", "10.0.0.1:4648"), identity("b", "[fd00::2]:1"));
     let headers = headers();
-    let write = |header: &Header<Identity>| {
+    let write = |header: &Header<MemberIdentity>| {
         let mut bytes = Vec::new();
         Codec::default().encode_header(header, &mut bytes).unwrap();
         bytes
@@ -82,7 +83,7 @@ fn messages_of_every_release_decode() {
     fixtures.check("headers", &headers, write, |bytes| Codec::default().decode_header(bytes).unwrap());
     let members =
         [FocaState::Alive, FocaState::Suspect, FocaState::Down].map(|state| Member::new(b.clone(), 65535, state));
-    let write = |member: &Member<Identity>| {
+    let write = |member: &Member<MemberIdentity>| {
         let mut bytes = Vec::new();
         Codec::default().encode_member(member, &mut bytes).unwrap();
         bytes
@@ -108,25 +109,32 @@ fn messages_of_every_release_decode() {
         keys(&Keyring::load(&file, None).unwrap().unwrap())
     });
 
-    let announcement = |kind| Announcement { name: "a.global".into(), generation: 7, kind };
+    let announcement = |body| Announcement { name: "a.global".into(), generation: 7, body };
     let tags = [("role".into(), "nomad".into())].into();
     let announcements = [
-        BroadcastKind::Tags { version: (7, 2), tags },
-        BroadcastKind::Leaving {},
-        BroadcastKind::ForceLeave { prune: true },
+        AnnouncementBody::Tags { version: (7, 2), tags },
+        AnnouncementBody::Leaving {},
+        AnnouncementBody::ForceLeave { prune: true },
     ]
     .map(announcement);
     check_decoded(&mut fixtures, "news", &announcements);
-    let states = [State::Alive, State::Suspect, State::Leaving, State::Left, State::Failed, State::Pruned];
+    let states = [
+        MemberState::Alive,
+        MemberState::Suspect,
+        MemberState::Leaving,
+        MemberState::Left,
+        MemberState::Failed,
+        MemberState::Pruned,
+    ];
     check_decoded(&mut fixtures, "entries", &states.map(entry));
     let (holder, claimant) = (a.address, b.address);
     check_decoded(&mut fixtures, "taken", &[NameConflict { name: "a.global".into(), holder, claimant }]);
     let key = || WireKey(KEY.to_owned());
     let keyring_request = |operation| Request::Keyring { sender: a.clone(), operation };
     let requests = [
-        Request::Join { sender: a.clone(), entries: vec![entry(State::Alive)] },
+        Request::Join { sender: a.clone(), entries: vec![entry(MemberState::Alive)] },
         Request::Digest { sender: a.clone(), buckets: vec![1, u64::MAX] },
-        Request::Entries { sender: a.clone(), entries: vec![entry(State::Left)] },
+        Request::Entries { sender: a.clone(), entries: vec![entry(MemberState::Left)] },
         keyring_request(KeyOperation::List {}),
         keyring_request(KeyOperation::Install { key: key() }),
         keyring_request(KeyOperation::Use { key: key() }),
@@ -134,8 +142,8 @@ fn messages_of_every_release_decode() {
     ];
     check_encoded(&mut fixtures, "requests", &requests);
     let responses = [
-        Response::Entries { entries: vec![entry(State::Alive)] },
-        Response::Differs { buckets: vec![1, 2], entries: vec![entry(State::Failed)] },
+        Response::Entries { entries: vec![entry(MemberState::Alive)] },
+        Response::Differs { buckets: vec![1, 2], entries: vec![entry(MemberState::Failed)] },
         Response::Keyring { keys: vec![key()], error: Some("e".into()) },
         Response::Conflict { name: "a.global".into(), holder, claimant },
         Response::Rejected { reason: "r".into() },

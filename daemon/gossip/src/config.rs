@@ -54,7 +54,7 @@ pub struct Timing {
     /// The timeout of each phase of a graceful leave.
     pub leave_timeout: Duration,
     /// The timeout of one TCP request to a member and its response.
-    pub exchange_timeout: Duration,
+    pub tcp_request_timeout: Duration,
     /// The maximum number of members. Without a keyring, any sender could forge members.
     pub max_members: usize,
 }
@@ -71,7 +71,7 @@ impl Default for Timing {
             reconnect_interval: Duration::from_secs(3),
             reap_timeout: Duration::from_secs(24 * 3600),
             leave_timeout: Duration::from_secs(1),
-            exchange_timeout: Duration::from_secs(5),
+            tcp_request_timeout: Duration::from_secs(5),
             max_members: 1000,
         }
     }

@@ -25,7 +25,7 @@ use nomadd_model::{SharedStr, Time};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-use self::broadcast::Inbox;
+use self::broadcast::AnnouncementInbox;
 pub use self::exchange::{ExchangeOutcome, ExchangeReason};
 pub use self::lifecycle::check_tags;
 use self::replay::{ReplayError, ReplayFilter};
@@ -33,7 +33,7 @@ use self::table::{MemberRecord, MemberTable};
 use self::timers::{TimerKind, Timers};
 use crate::codec::Codec;
 use crate::config::Timing;
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::member::{DroppedPackets, Status};
 use crate::seal;
 use crate::wire::{NameConflict, Request, TagsVersion, decode, encode};
@@ -73,18 +73,18 @@ pub enum Action {
 #[derive(Default)]
 struct Effects {
     sends: Vec<(SocketAddr, Vec<u8>)>,
-    timers: Vec<(foca::Timer<Identity>, Duration)>,
-    notifications: Vec<OwnedNotification<Identity>>,
+    timers: Vec<(foca::Timer<MemberIdentity>, Duration)>,
+    notifications: Vec<OwnedNotification<MemberIdentity>>,
 }
 
-impl foca::Runtime<Identity> for Effects {
-    fn notify(&mut self, notification: foca::Notification<'_, Identity>) {
+impl foca::Runtime<MemberIdentity> for Effects {
+    fn notify(&mut self, notification: foca::Notification<'_, MemberIdentity>) {
         self.notifications.push(notification.to_owned());
     }
-    fn send_to(&mut self, to: Identity, data: &[u8]) {
+    fn send_to(&mut self, to: MemberIdentity, data: &[u8]) {
         self.sends.push((to.address, data.to_vec()));
     }
-    fn submit_after(&mut self, event: foca::Timer<Identity>, after: Duration) {
+    fn submit_after(&mut self, event: foca::Timer<MemberIdentity>, after: Duration) {
         self.timers.push((event, after));
     }
 }
@@ -99,19 +99,19 @@ enum LeaveState {
 
 /// The state machine of one member.
 pub struct Core {
-    foca: Foca<Identity, Codec, SmallRng, Inbox>,
+    foca: Foca<MemberIdentity, Codec, SmallRng, AnnouncementInbox>,
     foca_config: foca::Config,
     codec: Codec,
-    announcement_inbox: Inbox,
+    announcement_inbox: AnnouncementInbox,
     /// Tags that arrived before foca reported their member.
     early_tags: BTreeMap<SharedStr, (TagsVersion, BTreeMap<SharedStr, SharedStr>)>,
-    identity: Identity,
+    identity: MemberIdentity,
     leave_state: LeaveState,
-    table: MemberTable,
+    member_table: MemberTable,
     timers: Timers,
     /// The down member at each address, and when foca should forget it. With one entry per address, forged packets
     /// cannot make this larger than foca's own list.
-    down_members: BTreeMap<SocketAddr, (Duration, Identity)>,
+    down_members: BTreeMap<SocketAddr, (Duration, MemberIdentity)>,
     replay_filter: ReplayFilter,
     timing: Timing,
     /// The wall time at which `Now::monotonic` was zero, by the clock as it was at startup.
@@ -120,20 +120,26 @@ pub struct Core {
     /// The sequence number of the last packet sent.
     sequence: u64,
     actions: Vec<Action>,
-    dropped: DroppedPackets,
-    suspicions: u64,
-    conflict: Option<String>,
+    dropped_packets: DroppedPackets,
+    suspicion_count: u64,
+    name_conflict: Option<String>,
     /// When a name conflict was last reported, for rate limiting.
     conflict_reported_at: Option<Duration>,
     /// The addresses to which an echo request (a UDP reachability test) went, and whether each has replied.
-    echoes: BTreeMap<SocketAddr, bool>,
+    echo_replied: BTreeMap<SocketAddr, bool>,
 }
 
 impl Core {
     /// Creates a member that knows no others. `seed` determines its random choices.
-    pub fn new(identity: Identity, tags: BTreeMap<SharedStr, SharedStr>, timing: Timing, seed: u64, now: Now) -> Self {
+    pub fn new(
+        identity: MemberIdentity,
+        tags: BTreeMap<SharedStr, SharedStr>,
+        timing: Timing,
+        seed: u64,
+        now: Now,
+    ) -> Self {
         let codec = Codec::default();
-        let announcement_inbox = Inbox::new(timing.max_members);
+        let announcement_inbox = AnnouncementInbox::new(timing.max_members);
         let foca_config = foca_config(&timing, 1);
         let foca = Foca::with_custom_broadcast(
             identity.clone(),
@@ -149,7 +155,7 @@ impl Core {
             announcement_inbox,
             early_tags: BTreeMap::new(),
             leave_state: LeaveState::Running,
-            table: MemberTable::default(),
+            member_table: MemberTable::default(),
             timers: Timers::default(),
             down_members: BTreeMap::new(),
             replay_filter: ReplayFilter::new(timing.max_members.saturating_mul(2)),
@@ -157,16 +163,16 @@ impl Core {
             rng: SmallRng::seed_from_u64(seed ^ 0x6f73_7369_7067),
             sequence: 0,
             actions: Vec::new(),
-            dropped: DroppedPackets::default(),
-            suspicions: 0,
-            conflict: None,
+            dropped_packets: DroppedPackets::default(),
+            suspicion_count: 0,
+            name_conflict: None,
             conflict_reported_at: None,
-            echoes: BTreeMap::new(),
+            echo_replied: BTreeMap::new(),
             identity: identity.clone(),
             timing,
         };
         let tags_version = (identity.generation, 0);
-        core.table.insert(MemberRecord {
+        core.member_table.insert(MemberRecord {
             identity,
             status: Status::Alive,
             status_since: now.wall,
@@ -185,24 +191,24 @@ impl Core {
     }
 
     /// This member's identity in its current generation.
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &MemberIdentity {
         &self.identity
     }
     /// The member list.
-    pub fn table(&self) -> &MemberTable {
-        &self.table
+    pub fn member_table(&self) -> &MemberTable {
+        &self.member_table
     }
     /// The packets dropped by the core. The caller counts decryption failures.
     pub fn dropped_packets(&self) -> DroppedPackets {
-        self.dropped
+        self.dropped_packets
     }
     /// The number of suspicions raised by this member.
-    pub fn suspicions(&self) -> u64 {
-        self.suspicions
+    pub fn suspicion_count(&self) -> u64 {
+        self.suspicion_count
     }
     /// A description of the last name conflict.
-    pub fn conflict(&self) -> Option<&str> {
-        self.conflict.as_deref()
+    pub fn name_conflict(&self) -> Option<&str> {
+        self.name_conflict.as_deref()
     }
     /// Takes the pending actions.
     pub fn take_actions(&mut self) -> Vec<Action> {
@@ -242,54 +248,54 @@ impl Core {
             return;
         }
         match packet.split_first_chunk::<PACKET_PREFIX_BYTES>() {
-            _ if packet.len() > MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD => self.dropped.oversized += 1,
+            _ if packet.len() > MAX_PACKET_BYTES - seal::ENCRYPTION_OVERHEAD => self.dropped_packets.oversized += 1,
             Some(([FOCA_PACKET, sequence @ ..], data)) => {
                 self.handle_foca_packet(now, u64::from_be_bytes(*sequence), data)
             }
             Some(([NAME_CONFLICT, ..], data)) => self.on_name_conflict(now, data),
             Some(([kind @ (ECHO_REQUEST | ECHO_REPLY), ..], data)) => self.handle_echo_packet(*kind, data),
-            _ => self.dropped.malformed += 1,
+            _ => self.dropped_packets.malformed += 1,
         }
     }
 
     fn handle_foca_packet(&mut self, now: Now, sequence: u64, data: &[u8]) {
         let mut rest = data;
         let Ok(header) = self.codec.clone().decode_header(&mut rest) else {
-            self.dropped.malformed += 1;
+            self.dropped_packets.malformed += 1;
             return;
         };
         let sender = header.src;
         // Members join over TCP, where names are checked, so foca's own join messages are rejected.
         if matches!(header.message, foca::Message::Announce | foca::Message::Feed) {
-            self.dropped.malformed += 1;
+            self.dropped_packets.malformed += 1;
             return;
         }
         if sender.address == self.identity.address || header.dst.address != self.identity.address {
-            self.dropped.stale += 1;
+            self.dropped_packets.stale += 1;
             return;
         }
         if let Some(holder) = self.prior_name_holder(&sender) {
-            self.dropped.conflict += 1;
+            self.dropped_packets.conflict += 1;
             self.send_name_conflict(now, &sender, holder);
             return;
         }
         if header.dst != self.identity {
-            self.dropped.stale += 1;
+            self.dropped_packets.stale += 1;
             return;
         }
         match self.replay_filter.check(&sender, sequence) {
             Err(ReplayError::Replayed) => {
-                self.dropped.replayed += 1;
+                self.dropped_packets.replayed += 1;
                 return;
             }
             Err(ReplayError::Stale) => {
-                self.dropped.stale += 1;
+                self.dropped_packets.stale += 1;
                 return;
             }
             Ok(()) => {}
         }
         if !self.has_capacity_for(sender.address) {
-            self.dropped.overload += 1;
+            self.dropped_packets.overload += 1;
             return;
         }
         // At the member limit, use only the header: the payload could add sixty more members.
@@ -302,7 +308,10 @@ impl Core {
     fn foca_step(
         &mut self,
         now: Now,
-        step: impl FnOnce(&mut Foca<Identity, Codec, SmallRng, Inbox>, &mut Effects) -> Result<(), foca::Error>,
+        step: impl FnOnce(
+            &mut Foca<MemberIdentity, Codec, SmallRng, AnnouncementInbox>,
+            &mut Effects,
+        ) -> Result<(), foca::Error>,
     ) {
         let mut effects = Effects::default();
         match step(&mut self.foca, &mut effects) {
@@ -311,9 +320,9 @@ impl Core {
                 | foca::Error::MalformedPacket
                 | foca::Error::IndirectForOurselves
                 | foca::Error::CustomBroadcast(_),
-            ) => self.dropped.malformed += 1,
-            Err(foca::Error::DataTooBig) => self.dropped.oversized += 1,
-            Err(foca::Error::DataFromOurselves) => self.dropped.stale += 1,
+            ) => self.dropped_packets.malformed += 1,
+            Err(foca::Error::DataTooBig) => self.dropped_packets.oversized += 1,
+            Err(foca::Error::DataFromOurselves) => self.dropped_packets.stale += 1,
             _ => {}
         }
         self.apply_effects(now, effects);
@@ -332,7 +341,7 @@ impl Core {
                 }
                 timer => {
                     if let foca::Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
-                        self.suspicions += 1;
+                        self.suspicion_count += 1;
                         self.confirm_suspicion(member_id.clone(), *incarnation);
                     }
                     self.timers.push(deadline, TimerKind::Foca(timer));
@@ -375,21 +384,21 @@ impl Core {
     }
 
     /// The address of a present (alive or leaving) member with the same name, if it differs from this identity's.
-    fn conflicting_address(&self, identity: &Identity) -> Option<SocketAddr> {
-        let record = self.table.get(&identity.name)?;
-        let is_conflict = record.identity.address != identity.address && record.status.is_present();
+    fn conflicting_address(&self, identity: &MemberIdentity) -> Option<SocketAddr> {
+        let record = self.member_table.get(&identity.name)?;
+        let is_conflict = record.identity.address != identity.address && record.status.is_alive_or_leaving();
         is_conflict.then_some(record.identity.address)
     }
 
     /// The address of the member that wins a name conflict with `sender`, because it had the name first.
-    fn prior_name_holder(&self, sender: &Identity) -> Option<SocketAddr> {
-        let record = self.table.get(&sender.name)?;
+    fn prior_name_holder(&self, sender: &MemberIdentity) -> Option<SocketAddr> {
+        let record = self.member_table.get(&sender.name)?;
         let has_priority =
             record.identity.name == self.identity.name || record.identity.generation <= sender.generation;
         self.conflicting_address(sender).filter(|_| has_priority)
     }
 
-    fn send_name_conflict(&mut self, now: Now, sender: &Identity, holder: SocketAddr) {
+    fn send_name_conflict(&mut self, now: Now, sender: &MemberIdentity, holder: SocketAddr) {
         if self.conflict_reported_at.is_some_and(|reported_at| now.monotonic < reported_at + Duration::from_secs(1)) {
             return;
         }
@@ -414,8 +423,8 @@ impl Core {
                     self.record_conflict(&name, holder, rejected_address);
                 }
             }
-            Some(_) => self.dropped.stale += 1,
-            None => self.dropped.malformed += 1,
+            Some(_) => self.dropped_packets.stale += 1,
+            None => self.dropped_packets.malformed += 1,
         }
     }
 
@@ -424,12 +433,12 @@ impl Core {
             "two agents have the name {name}: {holder}, which keeps it, and {claimant}, which is rejected as a \
              member; change `name` of one of the two"
         );
-        if self.conflict.as_ref() != Some(&warning) {
+        if self.name_conflict.as_ref() != Some(&warning) {
             // A member list full of conflicts must not flood the log.
             if self.actions.iter().filter(|action| matches!(action, Action::Warn(_))).count() < 3 {
                 self.actions.push(Action::Warn(warning.clone()));
             }
-            self.conflict = Some(warning);
+            self.name_conflict = Some(warning);
         }
     }
 

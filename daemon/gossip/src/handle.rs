@@ -31,7 +31,7 @@ use self::event_loop::EventLoop;
 use crate::config::{Config, Timing};
 use crate::core::{Core, Now, check_tags};
 use crate::error::{ForceLeaveError, KeyringError, StartError, TagsError};
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::keyring::Keyring;
 use crate::member::{DroppedPackets, JoinReport, KeyringReport, Member, Prune, Stats, Status};
 use crate::sockets::Sockets;
@@ -54,7 +54,7 @@ struct MemberView {
     members: Vec<Member>,
     counts: BTreeMap<Status, usize>,
     /// This member's index in `members`.
-    local: usize,
+    own_index: usize,
 }
 
 /// What the async tasks of a gossip pool share.
@@ -133,7 +133,7 @@ impl Gossip {
     pub(crate) async fn start_on(config: Config, sockets: &Sockets) -> Result<Self, StartError> {
         let Config { name, bind: _, mut advertise, tags, keyring, directory, timing, runtime } = config;
         check_tags(&tags)?;
-        let (listener, socket) = sockets.open()?;
+        let (listener, socket) = sockets.duplicate_for_pool()?;
         if advertise.port() == 0 {
             advertise.set_port(sockets.port());
         }
@@ -155,7 +155,7 @@ impl Gossip {
                 result.map_err(directory_error)?
             }
         };
-        let identity = Identity { name: name.clone(), address: advertise, generation };
+        let identity = MemberIdentity { name: name.clone(), address: advertise, generation };
         if !identity.is_valid() {
             return Err(StartError::InvalidName(name));
         }
@@ -163,8 +163,11 @@ impl Gossip {
         let now = Now { monotonic: Duration::ZERO, wall: runtime.clock.now() };
         let core = Core::new(identity, tags, timing.clone(), runtime.random.next_u64(), now);
         let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
-        let view =
-            MemberView { members: core.table().members(), counts: BTreeMap::from([(Status::Alive, 1)]), local: 0 };
+        let view = MemberView {
+            members: core.member_table().members(),
+            counts: BTreeMap::from([(Status::Alive, 1)]),
+            own_index: 0,
+        };
         let shared = Arc::new(PoolState {
             name,
             advertise,
@@ -175,7 +178,7 @@ impl Gossip {
             runtime,
             commands,
             view: ArcSwap::from_pointee(view),
-            changes: watch::Sender::new(core.table().revision()),
+            changes: watch::Sender::new(core.member_table().revision()),
             decode_lock: tokio::sync::Mutex::default(),
             persist_lock: tokio::sync::Mutex::default(),
             locate_response: ArcSwap::default(),
@@ -239,9 +242,9 @@ impl Gossip {
     }
 
     /// This member.
-    pub fn local(&self) -> Member {
+    pub fn local_member(&self) -> Member {
         let view = self.0.view.load();
-        view.members.get(view.local).cloned().unwrap_or_else(|| Member {
+        view.members.get(view.own_index).cloned().unwrap_or_else(|| Member {
             name: self.0.name.clone(),
             address: self.0.advertise,
             tags: BTreeMap::new(),

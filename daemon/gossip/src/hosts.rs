@@ -23,7 +23,7 @@ use nomadd_runtime::{Runtime, TaskKind};
 pub(crate) use self::locate::{LOCATE_MAGIC, respond as respond_to_locate};
 pub use self::locate::{LocateResponse, locate};
 pub use self::messages::{
-    NodeCredentials, Observation, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessReport, WitnessRequest,
+    NodeCredentials, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessObservation, WitnessReport, WitnessRequest,
 };
 pub use self::record::ServerRecord;
 pub use self::traffic::idle_bytes_per_second;
@@ -32,7 +32,7 @@ use crate::{Config, Gossip, GossipKey, Keyring, KeyringError, Member, Sockets, S
 /// The node attribute that holds a node's address in the host pool.
 pub const ADDRESS_ATTRIBUTE: &str = "unique.nomadd.gossip_address";
 /// The tag, in the servers' own gossip pool, that holds a server's address in the host pool.
-pub const ADDRESS_TAG: &str = "hosts_addr";
+pub const HOST_POOL_ADDRESS_TAG: &str = "hosts_addr";
 
 const NAME_TAG: &str = "n";
 const REGION_TAG: &str = "r";
@@ -304,7 +304,8 @@ impl HostGossipPool {
     fn verified_servers(&self) -> Vec<(ServerRecord, Status)> {
         let mut state = self.lock();
         let State { gossip, credentials, verified } = &mut *state;
-        let claims = gossip.as_ref().map(|gossip| gossip.members_where(|member| member.tags.contains_key(RPC_TAG)));
+        let claimed_servers =
+            gossip.as_ref().map(|gossip| gossip.members_where(|member| member.tags.contains_key(RPC_TAG)));
         let cached = std::mem::take(verified);
         let verify = |member: Member| {
             let record = ServerRecord {
@@ -318,7 +319,7 @@ impl HostGossipPool {
             verified.insert(record.clone(), is_valid);
             is_valid.then_some((record, member.status))
         };
-        claims.into_iter().flatten().filter_map(verify).collect()
+        claimed_servers.into_iter().flatten().filter_map(verify).collect()
     }
 
     /// Updates the response to locate requests, in which an agent asks for the servers' addresses. It includes the

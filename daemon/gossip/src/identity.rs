@@ -13,7 +13,7 @@ pub const MAX_NAME_LENGTH: usize = 128;
 
 /// A member in one generation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Identity {
+pub struct MemberIdentity {
     /// Unique in the pool.
     pub name: SharedStr,
     /// Its gossip address.
@@ -23,7 +23,7 @@ pub struct Identity {
     pub generation: u64,
 }
 
-impl Identity {
+impl MemberIdentity {
     /// Whether the name, address and generation are usable.
     pub fn is_valid(&self) -> bool {
         !self.name.is_empty()
@@ -36,7 +36,7 @@ impl Identity {
     }
 }
 
-impl foca::Identity for Identity {
+impl foca::Identity for MemberIdentity {
     type Addr = SocketAddr;
 
     /// foca must not renew the identity itself: a member that was declared down first checks whether its name is taken.

@@ -70,8 +70,8 @@ impl fmt::Debug for Cipher {
     }
 }
 
-struct IdLength;
-impl hkdf::KeyType for IdLength {
+struct KeyIdLength;
+impl hkdf::KeyType for KeyIdLength {
     fn len(&self) -> usize {
         size_of::<KeyId>()
     }
@@ -83,7 +83,7 @@ impl Cipher {
         let unbound = secret.expand(&[b"packets"], &aead::AES_256_GCM).map_err(|_| KeyError::Cipher)?;
         let aead = aead::LessSafeKey::new(aead::UnboundKey::from(unbound));
         let mut id = KeyId::default();
-        let derived = secret.expand(&[b"id"], IdLength).and_then(|material| material.fill(&mut id));
+        let derived = secret.expand(&[b"id"], KeyIdLength).and_then(|material| material.fill(&mut id));
         derived.map_err(|_| KeyError::Cipher)?;
         Ok(Self { key, id, aead })
     }

@@ -5,13 +5,13 @@
 //! nothing about Raft, roles or nodes. The servers of all regions form one gossip pool, and the agents of each region
 //! another, the host pool (`hosts`).
 
-mod check;
 mod codec;
 #[cfg(test)]
 mod compat;
 mod config;
 mod core;
 mod error;
+mod fuzzing;
 mod handle;
 pub mod hosts;
 mod identity;
@@ -25,9 +25,9 @@ mod sockets;
 mod stream;
 mod wire;
 
-pub use check::{check_message, check_packet, sample_messages};
 pub use config::{Config, Timing};
 pub use error::{ForceLeaveError, JoinError, KeyError, KeyringError, StartError, TagsError};
+pub use fuzzing::{fuzz_message, fuzz_packet, sample_messages};
 pub use handle::Gossip;
 pub use key::{GossipKey, generate_key};
 pub use keyring::Keyring;

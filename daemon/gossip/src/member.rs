@@ -33,7 +33,7 @@ impl Status {
         }
     }
     /// Whether it is alive or leaving.
-    pub const fn is_present(self) -> bool {
+    pub const fn is_alive_or_leaving(self) -> bool {
         matches!(self, Self::Alive | Self::Leaving)
     }
 }
@@ -93,15 +93,15 @@ pub struct JoinReport {
 #[derive(Clone, Debug, Default)]
 pub struct KeyringReport {
     /// The number of members that the command was sent to, including this one.
-    pub nodes: usize,
+    pub member_count: usize,
     /// Members that responded, with success or an error.
-    pub responses: usize,
+    pub response_count: usize,
     /// The errors, by member.
     pub errors: BTreeMap<SharedStr, String>,
     /// How many members hold each key.
     pub keys: BTreeMap<GossipKey, usize>,
     /// How many members have each key as primary.
-    pub primary: BTreeMap<GossipKey, usize>,
+    pub primary_keys: BTreeMap<GossipKey, usize>,
 }
 
 /// Packets and connections that were dropped, by reason.

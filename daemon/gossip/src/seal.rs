@@ -13,7 +13,7 @@ pub const UNENCRYPTED: u8 = 0xd1;
 /// The first byte of an encrypted packet.
 pub const ENCRYPTED: u8 = 0xd2;
 /// The first byte of a rejection, which is never encrypted (TCP only).
-pub const REJECTION: u8 = 0xd3;
+pub const REJECTION_MARKER: u8 = 0xd3;
 
 const NONCE_LEN: usize = 12;
 const HEADER_LEN: usize = 1 + size_of::<KeyId>() + NONCE_LEN;

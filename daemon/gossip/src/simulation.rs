@@ -18,7 +18,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::config::Timing;
 use crate::core::{Action, Core, ExchangeOutcome, ExchangeReason, Now};
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::member::Status;
 use crate::wire::{Request, Response};
 
@@ -60,8 +60,8 @@ struct Simulation {
     /// Every packet, if recording is on.
     recorded: Option<Vec<(SocketAddr, Vec<u8>)>>,
     /// The members that any host saw as failed, with the time.
-    failures: Vec<(Duration, usize, String)>,
-    seen_revisions: Vec<u64>,
+    observed_failures: Vec<(Duration, usize, String)>,
+    seen_table_revisions: Vec<u64>,
     name_conflicts: Vec<(usize, SocketAddr)>,
 }
 
@@ -89,8 +89,8 @@ impl Simulation {
             timing: Timing::default(),
             packet_count: 0,
             recorded: None,
-            failures: Vec::new(),
-            seen_revisions: Vec::new(),
+            observed_failures: Vec::new(),
+            seen_table_revisions: Vec::new(),
             name_conflicts: Vec::new(),
         }
     }
@@ -117,14 +117,14 @@ impl Simulation {
 
     fn start(&mut self, host: usize, name: &str) {
         let generation = (self.now().wall.0 / 1_000_000) as u64 + 1;
-        let identity = Identity { name: name.into(), address: address(host), generation };
+        let identity = MemberIdentity { name: name.into(), address: address(host), generation };
         let tags = BTreeMap::from([("role".into(), "nomad".into()), ("host".into(), host.to_string().into())]);
         let seed = self.rng.random();
         let core = Core::new(identity, tags, self.timing.clone(), seed, self.now());
         let new_host = Host { core, next_tick: None, alive: true, paused: None, started_at: self.elapsed };
         if host == self.hosts.len() {
             self.hosts.push(new_host);
-            self.seen_revisions.push(0);
+            self.seen_table_revisions.push(0);
         } else {
             self.hosts[host] = new_host;
         }
@@ -202,12 +202,12 @@ impl Simulation {
             self.hosts[host].next_tick = Some(next);
             self.schedule(next.saturating_sub(self.elapsed), Event::Tick(host));
         }
-        let revision = self.hosts[host].core.table().revision();
-        if self.seen_revisions[host] != revision {
-            self.seen_revisions[host] = revision;
-            for member in self.hosts[host].core.table().members() {
+        let revision = self.hosts[host].core.member_table().revision();
+        if self.seen_table_revisions[host] != revision {
+            self.seen_table_revisions[host] = revision;
+            for member in self.hosts[host].core.member_table().members() {
                 if member.status == Status::Failed {
-                    self.failures.push((self.elapsed, host, member.name.to_string()));
+                    self.observed_failures.push((self.elapsed, host, member.name.to_string()));
                 }
             }
         }
@@ -320,7 +320,7 @@ impl Simulation {
     /// Every host's member list, for failure messages.
     fn format_member_lists(&self) -> String {
         let line = |host: &Host| {
-            let members = host.core.table().members();
+            let members = host.core.member_table().members();
             let members = members.iter().map(|m| format!("{}@{} {} {}", m.name, m.address, m.status, m.generation));
             format!("{}: {}", host.core.identity().name, members.collect::<Vec<_>>().join(", "))
         };
@@ -328,11 +328,11 @@ impl Simulation {
     }
 
     fn status(&self, host: usize, member: &str) -> Option<Status> {
-        self.hosts[host].core.table().get(member).map(|record| record.status)
+        self.hosts[host].core.member_table().get(member).map(|record| record.status)
     }
 
     fn count_members(&self, host: usize, status: Status) -> usize {
-        self.hosts[host].core.table().records().filter(|record| record.status == status).count()
+        self.hosts[host].core.member_table().records().filter(|record| record.status == status).count()
     }
 
     fn live_hosts(&self) -> Vec<usize> {

@@ -45,7 +45,7 @@ impl Sockets {
     }
 
     /// Duplicates the sockets for one pool.
-    pub(crate) fn open(&self) -> Result<(tokio::net::TcpListener, tokio::net::UdpSocket), StartError> {
+    pub(crate) fn duplicate_for_pool(&self) -> Result<(tokio::net::TcpListener, tokio::net::UdpSocket), StartError> {
         let bind_error = |protocol| move |source| StartError::Bind { address: self.address, protocol, source };
         let listener =
             self.listener.try_clone().and_then(tokio::net::TcpListener::from_std).map_err(bind_error("TCP"))?;

@@ -6,7 +6,7 @@
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::keyring::Keyring;
-use crate::seal::{DecryptError, ENCRYPTION_OVERHEAD, REJECTION, open, seal};
+use crate::seal::{DecryptError, ENCRYPTION_OVERHEAD, REJECTION_MARKER, open, seal};
 
 /// The maximum number of message bytes in one frame.
 const CHUNK_SIZE: usize = 64 * 1024;
@@ -82,10 +82,10 @@ pub struct Session<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
     /// Performs the dialing side's handshake.
     pub async fn dial(mut stream: S, keyring: Option<Keyring>) -> Result<Self, StreamError> {
-        let mut handshake_random = random()?;
+        let mut handshake_random = random_handshake_bytes()?;
         write_frame(&mut stream, keyring.as_ref(), b"hello", &handshake_random).await?;
         let response = read_frame(&mut stream, MAX_HELLO_SIZE).await?;
-        if let [REJECTION, code, ..] = response[..] {
+        if let [REJECTION_MARKER, code, ..] = response[..] {
             return Err(StreamError::Rejected(RejectReason::from_code(code)));
         }
         let remote_random = open(keyring.as_ref(), &[b"welcome", &handshake_random[..]].concat(), &response)
@@ -110,11 +110,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
                     DecryptError::Encrypted => RejectReason::NoKey,
                     DecryptError::UnknownProtocol => RejectReason::VersionMismatch,
                 };
-                write_bytes(&mut stream, &[REJECTION, reason.code()]).await?;
+                write_bytes(&mut stream, &[REJECTION_MARKER, reason.code()]).await?;
                 return Err(StreamError::Decrypt(decrypt_error));
             }
         };
-        let local_random = random()?;
+        let local_random = random_handshake_bytes()?;
         write_frame(&mut stream, keyring.as_ref(), &[b"welcome", &handshake_random[..]].concat(), &local_random)
             .await?;
         handshake_random.extend_from_slice(&local_random);
@@ -160,16 +160,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         }
     }
 
-    fn associated_data(&self, count: u64, from_dialer: bool) -> Vec<u8> {
+    fn associated_data(&self, frame_number: u64, from_dialer: bool) -> Vec<u8> {
         let mut bytes = b"frame".to_vec();
         bytes.extend_from_slice(&self.handshake_random);
         bytes.push(u8::from(from_dialer));
-        bytes.extend_from_slice(&count.to_be_bytes());
+        bytes.extend_from_slice(&frame_number.to_be_bytes());
         bytes
     }
 }
 
-fn random() -> Result<Vec<u8>, StreamError> {
+fn random_handshake_bytes() -> Result<Vec<u8>, StreamError> {
     let mut bytes = vec![0; RANDOM_LEN];
     crate::key::fill_random(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
     Ok(bytes)

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use nomadd_model::SharedStr;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::key::GossipKey;
 
 /// The size limit of one member's encoded tags. They must fit into a packet with foca's header.
@@ -22,7 +22,7 @@ pub type TagsVersion = (u64, u64);
 /// A member's state in an exchanged list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
-pub enum State {
+pub enum MemberState {
     Alive,
     Suspect,
     Leaving,
@@ -34,7 +34,7 @@ pub enum State {
     Unknown,
 }
 
-impl From<u8> for State {
+impl From<u8> for MemberState {
     fn from(code: u8) -> Self {
         match code {
             1 => Self::Alive,
@@ -47,29 +47,29 @@ impl From<u8> for State {
         }
     }
 }
-impl From<State> for u8 {
-    fn from(state: State) -> Self {
+impl From<MemberState> for u8 {
+    fn from(state: MemberState) -> Self {
         match state {
-            State::Alive => 1,
-            State::Suspect => 2,
-            State::Leaving => 3,
-            State::Left => 4,
-            State::Failed => 5,
-            State::Pruned => 6,
-            State::Unknown => 0,
+            MemberState::Alive => 1,
+            MemberState::Suspect => 2,
+            MemberState::Leaving => 3,
+            MemberState::Left => 4,
+            MemberState::Failed => 5,
+            MemberState::Pruned => 6,
+            MemberState::Unknown => 0,
         }
     }
 }
 
 /// One entry of a member list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct MemberEntry {
     #[serde(rename = "id")]
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     #[serde(rename = "i", default)]
     pub incarnation: u16,
     #[serde(rename = "s")]
-    pub state: State,
+    pub state: MemberState,
     /// When the member entered this state, in Unix nanoseconds.
     #[serde(rename = "t", default)]
     pub state_since: i64,
@@ -89,11 +89,11 @@ pub struct Announcement {
     #[serde(rename = "g")]
     pub generation: u64,
     #[serde(rename = "w")]
-    pub kind: BroadcastKind,
+    pub body: AnnouncementBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BroadcastKind {
+pub enum AnnouncementBody {
     /// The member's new tags.
     #[serde(rename = "t")]
     Tags { version: TagsVersion, tags: BTreeMap<SharedStr, SharedStr> },
@@ -111,31 +111,31 @@ pub enum Request {
     /// A joining member's list. The response is the whole list.
     Join {
         #[serde(rename = "from")]
-        sender: Identity,
-        entries: Vec<Entry>,
+        sender: MemberIdentity,
+        entries: Vec<MemberEntry>,
     },
     /// A digest of the member list: one hash for each bucket of names. The response has the buckets that differ.
     Digest {
         #[serde(rename = "from")]
-        sender: Identity,
+        sender: MemberIdentity,
         buckets: Vec<u64>,
     },
     /// Some entries. The response is the responder's own entry.
     Entries {
         #[serde(rename = "from")]
-        sender: Identity,
-        entries: Vec<Entry>,
+        sender: MemberIdentity,
+        entries: Vec<MemberEntry>,
     },
     /// A command for the keyring.
     Keyring {
         #[serde(rename = "from")]
-        sender: Identity,
+        sender: MemberIdentity,
         operation: KeyOperation,
     },
 }
 
 impl Request {
-    pub fn sender(&self) -> &Identity {
+    pub fn sender(&self) -> &MemberIdentity {
         match self {
             Self::Join { sender, .. }
             | Self::Digest { sender, .. }
@@ -173,9 +173,9 @@ impl From<&GossipKey> for WireKey {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
     /// Member entries; the whole list after a join.
-    Entries { entries: Vec<Entry> },
+    Entries { entries: Vec<MemberEntry> },
     /// The numbers of the buckets that differ, and all their entries.
-    Differs { buckets: Vec<u16>, entries: Vec<Entry> },
+    Differs { buckets: Vec<u16>, entries: Vec<MemberEntry> },
     /// The keys, primary first, and an error if the operation failed.
     Keyring { keys: Vec<WireKey>, error: Option<String> },
     /// The name that the member at `claimant` wants already belongs to the member at `holder`.
@@ -214,7 +214,7 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
 }
 
 /// The size of tags in a packet, in bytes.
-pub fn tags_length(tags: &BTreeMap<SharedStr, SharedStr>) -> usize {
+pub fn tags_size(tags: &BTreeMap<SharedStr, SharedStr>) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len() + 4).sum()
 }
 
@@ -226,15 +226,15 @@ mod tests {
     fn decodes_entries_from_a_newer_release() {
         #[derive(Serialize)]
         struct NewerEntry {
-            id: Identity,
+            id: MemberIdentity,
             s: u8,
             colour: &'static str,
         }
-        let identity = Identity { name: "a".into(), address: "[::1]:4648".parse().unwrap(), generation: 5 };
+        let identity = MemberIdentity { name: "a".into(), address: "[::1]:4648".parse().unwrap(), generation: 5 };
         let encoded = rmp_serde::to_vec_named(&NewerEntry { id: identity.clone(), s: 200, colour: "blue" }).unwrap();
-        let decoded: Entry = decode(&encoded).unwrap();
+        let decoded: MemberEntry = decode(&encoded).unwrap();
         assert_eq!(decoded.identity, identity);
-        assert_eq!(decoded.state, State::Unknown);
+        assert_eq!(decoded.state, MemberState::Unknown);
         assert_eq!(decoded.tags_version, (0, 0));
     }
 

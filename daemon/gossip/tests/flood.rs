@@ -73,11 +73,11 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
             keyring: Some(Keyring::in_memory(&key).unwrap()),
             directory: None,
             timing: Timing::default(),
-            runtime: Runtime::real(1),
+            runtime: Runtime::with_blocking_threads(1),
         };
         let member = Gossip::start(config).await.unwrap();
         if let Some(first) = members.first() {
-            let to = [first.local().address.to_string()];
+            let to = [first.local_member().address.to_string()];
             let joins = async { while member.join(&to).await.joined == 0 {} };
             tokio::time::timeout(Duration::from_secs(60), joins).await.unwrap();
         }
@@ -85,7 +85,7 @@ async fn hostile_peer_leaks_no_memory_and_stops_no_member() {
     }
     let all_alive = || members.iter().all(|member| member.stats().members == BTreeMap::from([(Status::Alive, 3)]));
     wait_until("all members see each other as alive", all_alive).await;
-    let address = members[0].local().address;
+    let address = members[0].local_member().address;
     tokio::task::spawn_blocking(move || attack(address, 2_000)).await.unwrap();
     let before = resident_bytes();
     // `make hostile` runs this for minutes.

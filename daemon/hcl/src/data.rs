@@ -42,7 +42,7 @@ impl fmt::Display for Position {
 /// An error in a data file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{position}: {message}")]
-pub struct DataError {
+pub struct DataFileError {
     /// The position of the error.
     pub position: Position,
     /// The message, with the key, the value and the remedy.
@@ -108,16 +108,16 @@ pub enum NumberMode {
 }
 
 /// Parses a file. It is JSON if its name ends with `.json` or its text starts with `{`, and HCL otherwise.
-pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, DataError> {
+pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, DataFileError> {
     parse_with(file, text, NumberMode::AsValues)
 }
 
 /// As `parse`, with a choice of how numbers are read.
-pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMap<String, Entry>, DataError> {
-    let text = &*nomadd_text::normalize(text);
+pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMap<String, Entry>, DataFileError> {
+    let text = &*nomadd_text::normalize_bom_and_newlines(text);
     if text.len() > MAX_FILE_BYTES {
         let message = format!("the file has {} bytes; the limit is {MAX_FILE_BYTES}", text.len());
-        return Err(DataError { position: Position { file: file.to_owned(), line: 0, column: 0 }, message });
+        return Err(DataFileError { position: Position { file: file.to_owned(), line: 0, column: 0 }, message });
     }
     if file.ends_with(".json") || text.trim_start().starts_with('{') {
         return json::parse(file, text, numbers);
@@ -141,7 +141,7 @@ pub fn parse_with(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMa
             hcl1::NOT_A_VALUE => error.detail.clone(),
             _ => format!("invalid HCL: {}", error.detail),
         };
-        DataError { position: lowerer.position(error.span), message: with_hint(message, error.suggestion.clone()) }
+        DataFileError { position: lowerer.position(error.span), message: with_hint(message, error.suggestion.clone()) }
     })?;
     lowerer.body(&body, 0)
 }

@@ -1,6 +1,6 @@
 //! Errors with a position, a source line and a suggestion.
 //!
-//! `RawDiagnostic` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has Nomad's
+//! `SpanDiagnostic` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has Nomad's
 //! format.
 
 use std::borrow::Cow;
@@ -61,8 +61,8 @@ impl Diagnostic {
         }
     }
 
-    pub fn from_raw(file: &File<'_>, diagnostic: RawDiagnostic) -> Self {
-        let RawDiagnosticDetails { span, summary, detail, suggestion } = *diagnostic.0;
+    pub fn from_span_diagnostic(file: &File<'_>, diagnostic: SpanDiagnostic) -> Self {
+        let SpanDiagnosticDetails { span, summary, detail, suggestion } = *diagnostic.0;
         let ((line, column), (end_line, end_column)) = (file.position(span.start), file.position(span.end));
         // One replacement for each control character keeps the carets aligned and the terminal safe.
         let printable = |c: char| if c != '\t' && nomadd_text::is_terminal_control(c) { '\u{fffd}' } else { c };
@@ -129,34 +129,34 @@ impl From<Diagnostic> for Errors {
 
 /// An error at a span of the text being parsed.
 #[derive(Clone, Debug)]
-pub struct RawDiagnostic(Box<RawDiagnosticDetails>);
+pub struct SpanDiagnostic(Box<SpanDiagnosticDetails>);
 
 #[derive(Clone, Debug)]
-pub struct RawDiagnosticDetails {
+pub struct SpanDiagnosticDetails {
     pub span: Span,
     pub summary: Cow<'static, str>,
     pub detail: String,
     pub suggestion: Option<String>,
 }
 
-impl Deref for RawDiagnostic {
-    type Target = RawDiagnosticDetails;
-    fn deref(&self) -> &RawDiagnosticDetails {
+impl Deref for SpanDiagnostic {
+    type Target = SpanDiagnosticDetails;
+    fn deref(&self) -> &SpanDiagnosticDetails {
         &self.0
     }
 }
 
-impl DerefMut for RawDiagnostic {
-    fn deref_mut(&mut self) -> &mut RawDiagnosticDetails {
+impl DerefMut for SpanDiagnostic {
+    fn deref_mut(&mut self) -> &mut SpanDiagnosticDetails {
         &mut self.0
     }
 }
 
-pub type ParseResult<T> = Result<T, RawDiagnostic>;
+pub type ParseResult<T> = Result<T, SpanDiagnostic>;
 
-impl RawDiagnostic {
+impl SpanDiagnostic {
     pub fn new(span: Span, summary: impl Into<Cow<'static, str>>, detail: impl Into<String>) -> Self {
-        Self(Box::new(RawDiagnosticDetails { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
+        Self(Box::new(SpanDiagnosticDetails { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
     }
 
     /// Adds a hint.
@@ -168,7 +168,7 @@ impl RawDiagnostic {
     /// Adds a hint if this syntax error is probably caused by something in `source` that an editor does not show.
     pub fn with_invisible_char_hint(self, source: &str) -> Self {
         let offset = self.span.start as usize;
-        match nomadd_text::lookalike_hint(source, offset).or_else(|| padded_heredoc_hint(source, offset)) {
+        match nomadd_text::lookalike_hint(source, offset).or_else(|| heredoc_trailing_space_hint(source, offset)) {
             Some(hint) => self.with_hint(hint),
             None => self,
         }
@@ -177,13 +177,13 @@ impl RawDiagnostic {
 
 /// Finds a `<<TAG` with trailing whitespace at or before `offset`. The heredoc's body is then parsed as HCL, so the
 /// error can appear lines later.
-fn padded_heredoc_hint(source: &str, offset: usize) -> Option<String> {
+fn heredoc_trailing_space_hint(source: &str, offset: usize) -> Option<String> {
     let end = offset + source.get(offset..)?.lines().next().map_or(0, str::len);
-    let is_padded = |line: &str| {
+    let has_trailing_space = |line: &str| {
         let tag = line.trim_end().rsplit_once("<<").map_or("", |(_, tag)| tag);
         let is_tag = !tag.is_empty() && tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
         is_tag && line.ends_with([' ', '\t'])
     };
-    let line = source[..end].lines().position(is_padded)? + 1;
+    let line = source[..end].lines().position(has_trailing_space)? + 1;
     Some(format!("nothing may follow <<WORD in line {line}, not even a blank"))
 }

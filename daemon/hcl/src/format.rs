@@ -9,12 +9,12 @@ mod tests;
 
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use crate::diagnostic::{Diagnostic, RawDiagnostic};
+use crate::diagnostic::{Diagnostic, SpanDiagnostic};
 use crate::hcl1::{self, Grammar};
 use crate::hcl2;
 use crate::source::{File, Span};
 use crate::tree::Item;
-use lexer::{Kind, Syntax, Token};
+use lexer::{Syntax, Token, TokenKind};
 
 const INDENT: usize = 2;
 /// Aligned assignments and comments are not padded beyond this column, or one huge key would multiply the size of a
@@ -24,8 +24,8 @@ const MAX_ALIGNMENT: usize = 512;
 /// Formats a job file or a data file (one with only literal values, such as agent configuration). `name` is the file's
 /// name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
-    let text = nomadd_text::normalize(text);
-    let to_diagnostic = |diagnostic| Box::new(Diagnostic::from_raw(&File::new(name, &text), diagnostic));
+    let text = nomadd_text::normalize_bom_and_newlines(text);
+    let to_diagnostic = |diagnostic| Box::new(Diagnostic::from_span_diagnostic(&File::new(name, &text), diagnostic));
     let syntax = detect_syntax(&text).map_err(to_diagnostic)?;
     let tokens = lexer::tokenize(&text, syntax);
     let formatted = layout(&tokens, syntax);
@@ -34,13 +34,13 @@ pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     if let Some(changed) = tokens.iter().find(|token| reformatted.next().is_none_or(|new| new.text != token.text)) {
         let span = Span::new(changed.offset, changed.offset + changed.text.len());
         let detail = "The canonical spacing would change what this means. Put parentheses around it.";
-        return Err(to_diagnostic(RawDiagnostic::new(span, "Cannot be formatted", detail)));
+        return Err(to_diagnostic(SpanDiagnostic::new(span, "Cannot be formatted", detail)));
     }
     Ok(formatted)
 }
 
 /// Detects the syntax in which the file will be parsed. On failure, returns the HCL2 error.
-fn detect_syntax(text: &str) -> Result<Syntax, RawDiagnostic> {
+fn detect_syntax(text: &str) -> Result<Syntax, SpanDiagnostic> {
     match hcl2::parse_body(text) {
         Ok(body) => {
             let is_job = body.items.iter().any(|item| matches!(item, Item::Block(block) if block.kind == "job"));
@@ -68,7 +68,7 @@ struct Line<'a> {
 fn layout(tokens: &[Token<'_>], syntax: Syntax) -> String {
     let mut open_brackets = Vec::new();
     let mut lines: Vec<Line<'_>> = tokens
-        .split_inclusive(|token| token.kind == Kind::Newline)
+        .split_inclusive(|token| token.kind == TokenKind::Newline)
         .map(|tokens| split_cells(tokens, &mut open_brackets, syntax))
         .collect();
     align(&mut lines, |line| &mut line.assignment);
@@ -78,11 +78,13 @@ fn layout(tokens: &[Token<'_>], syntax: Syntax) -> String {
 
 fn split_cells<'a>(tokens: &[Token<'a>], open_brackets: &mut Vec<isize>, syntax: Syntax) -> Line<'a> {
     let (tokens, newline) = match tokens {
-        [rest @ .., last] if last.kind == Kind::Newline => (rest, last.text),
+        [rest @ .., last] if last.kind == TokenKind::Newline => (rest, last.text),
         _ => (tokens, ""),
     };
     let (code, comment) = match tokens {
-        [code @ .., last] if !code.is_empty() && last.kind == Kind::LineComment => (code, Some(last.text.to_owned())),
+        [code @ .., last] if !code.is_empty() && last.kind == TokenKind::LineComment => {
+            (code, Some(last.text.to_owned()))
+        }
         _ => (tokens, None),
     };
     let equals = code.iter().skip(1).position(|token| token.is_symbol("=")).map(|index| index + 1);

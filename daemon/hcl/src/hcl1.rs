@@ -8,10 +8,10 @@ mod text;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::number::Number;
 use crate::source::Span;
-use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
+use crate::tree::{Attribute, Block, Body, Expression, ExpressionKind, Item, Label};
 
 /// The summary of errors about nesting.
 pub(crate) const TOO_DEEP: &str = "Nesting too deep";
@@ -59,7 +59,7 @@ pub fn has_no_hcl2_features(body: &Body) -> bool {
 
 fn is_literal_value(value: &Expression) -> bool {
     match &value.kind {
-        Kind::Text(text) => {
+        ExpressionKind::Text(text) => {
             let sequences = text
                 .match_indices("${")
                 .map(|(offset, _)| (offset, ["var.", "local."]))
@@ -76,8 +76,8 @@ fn is_literal_value(value: &Expression) -> bool {
                     !is_call(inside) && !prefixes.iter().any(|word| inside.starts_with(word))
                 })
         }
-        Kind::List(items) => items.iter().all(is_literal_value),
-        Kind::Object(items) => items.iter().all(|(_, value)| is_literal_value(value)),
+        ExpressionKind::List(items) => items.iter().all(is_literal_value),
+        ExpressionKind::Object(items) => items.iter().all(|(_, value)| is_literal_value(value)),
         _ => true,
     }
 }
@@ -99,7 +99,7 @@ impl<'a> Parser<'a> {
 
     fn error_at<T>(&self, offset: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
         let length = self.source.get(offset..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
-        Err(RawDiagnostic::new(Span::new(offset, offset + length), summary, detail.to_string()))
+        Err(SpanDiagnostic::new(Span::new(offset, offset + length), summary, detail.to_string()))
     }
 
     fn syntax_error_at<T>(&self, offset: usize, detail: impl Display) -> ParseResult<T> {
@@ -239,8 +239,8 @@ impl<'a> Parser<'a> {
         self.check_depth(depth)?;
         let start = self.pos;
         let kind = match self.peek() {
-            Some('"') => Kind::Text(Arc::from(self.string()?)),
-            Some('<') if self.rest().starts_with("<<") => Kind::Text(Arc::from(self.heredoc()?)),
+            Some('"') => ExpressionKind::Text(Arc::from(self.string()?)),
+            Some('<') if self.rest().starts_with("<<") => ExpressionKind::Text(Arc::from(self.heredoc()?)),
             Some('[') => self.list(depth)?,
             Some('{') => {
                 self.pos += 1;
@@ -251,7 +251,7 @@ impl<'a> Parser<'a> {
         Ok(Expression { span: Span::new(start, self.pos), kind })
     }
 
-    fn list(&mut self, depth: usize) -> ParseResult<Kind> {
+    fn list(&mut self, depth: usize) -> ParseResult<ExpressionKind> {
         let opened_at = self.pos;
         self.pos += 1;
         let mut items = Vec::new();
@@ -261,7 +261,7 @@ impl<'a> Parser<'a> {
                 None => return self.error_at(opened_at, "Unclosed bracket", "this bracket is never closed"),
                 Some(']') => {
                     self.pos += 1;
-                    return Ok(Kind::List(items));
+                    return Ok(ExpressionKind::List(items));
                 }
                 Some(',') if self.grammar == Grammar::Job || !items.is_empty() => self.pos += 1,
                 _ => {
@@ -279,15 +279,15 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads a number, `true`, `false` or `null`.
-    fn bare_literal(&mut self) -> ParseResult<Kind> {
+    fn bare_literal(&mut self) -> ParseResult<ExpressionKind> {
         let start = self.pos;
         match self.take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '+' | '.')) {
             "" => self.syntax_error_at(start, format_args!("a value is expected here, not {}", self.describe_next())),
-            "true" => Ok(Kind::Bool(true)),
-            "false" => Ok(Kind::Bool(false)),
-            "null" if self.grammar == Grammar::Data => Ok(Kind::Null),
+            "true" => Ok(ExpressionKind::Bool(true)),
+            "false" => Ok(ExpressionKind::Bool(false)),
+            "null" if self.grammar == Grammar::Data => Ok(ExpressionKind::Null),
             word => match parse_number(word) {
-                Some(number) => Ok(Kind::Number(number)),
+                Some(number) => Ok(ExpressionKind::Number(number)),
                 None if word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+')) => {
                     self.syntax_error_at(start, "invalid number; strings and durations need quotes: \"10s\"")
                 }
@@ -312,7 +312,7 @@ fn parse_number(word: &str) -> Option<Number> {
 }
 
 /// An object among values, such as in a list.
-fn body_to_object(body: Body) -> Kind {
+fn body_to_object(body: Body) -> ExpressionKind {
     let items = body.items.into_iter().map(|item| match item {
         Item::Attribute(attribute) => (attribute.name, attribute.name_span, attribute.value),
         Item::Block(block) => {
@@ -320,7 +320,9 @@ fn body_to_object(body: Body) -> Kind {
             (block.kind, block.kind_span, value)
         }
     });
-    Kind::Object(
-        items.map(|(name, span, value)| (Expression { span, kind: Kind::Text(Arc::from(name)) }, value)).collect(),
+    ExpressionKind::Object(
+        items
+            .map(|(name, span, value)| (Expression { span, kind: ExpressionKind::Text(Arc::from(name)) }, value))
+            .collect(),
     )
 }

@@ -10,12 +10,13 @@ use hcl::edit::expr::{self as edit, BinaryOperator, ObjectKey, TraversalOperator
 use hcl::edit::structure::{self, BlockLabel, Structure};
 use hcl::edit::{Span as _, parser};
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::number::Number;
 use crate::scan;
 use crate::source::Span;
 use crate::tree::{
-    Access, Attribute, Binary, Block, Body, Call, Expression, For, Item, Kind, Label, Reference, Step, StepKind, Unary,
+    Attribute, BinaryOp, Block, Body, Call, Expression, ExpressionKind, For, Item, Label, Reference, Traversal,
+    TraversalStep, TraversalStepKind, UnaryOp,
 };
 
 /// Summaries of errors that show a file is meant to be HCL2, so that it does not fall back to HCL1.
@@ -71,7 +72,7 @@ pub fn parse_expression(source: &str, span_override: Option<Span>) -> ParseResul
 /// Parses a string that may contain `${…}`, such as a string in a JSON file.
 pub fn parse_template(source: &str, span_override: Span) -> ParseResult<Expression> {
     if !source.contains("${") && !source.contains("%{") {
-        return Ok(Expression { span: span_override, kind: Kind::Text(Arc::from(source)) });
+        return Ok(Expression { span: span_override, kind: ExpressionKind::Text(Arc::from(source)) });
     }
     let template = parser::parse_template(source)
         .map_err(|error| override_span(diagnostic_from_parser_error(source, &error), Some(span_override)))?;
@@ -80,7 +81,7 @@ pub fn parse_template(source: &str, span_override: Span) -> ParseResult<Expressi
     Ok(builder.new_expression(kind, span_override))
 }
 
-fn override_span(mut diagnostic: RawDiagnostic, span_override: Option<Span>) -> RawDiagnostic {
+fn override_span(mut diagnostic: SpanDiagnostic, span_override: Option<Span>) -> SpanDiagnostic {
     if let Some(span_override) = span_override {
         diagnostic.span = span_override;
     }
@@ -143,7 +144,7 @@ impl TreeBuilder<'_> {
         })
     }
 
-    fn new_expression(&self, kind: Kind, span: Span) -> Expression {
+    fn new_expression(&self, kind: ExpressionKind, span: Span) -> Expression {
         Expression { span, kind }
     }
 
@@ -154,21 +155,25 @@ impl TreeBuilder<'_> {
     fn expression(&self, expression: &edit::Expression) -> ParseResult<Expression> {
         let span = self.span(expression.span());
         let kind = match expression {
-            edit::Expression::Null(_) => Kind::Null,
-            edit::Expression::Bool(bool) => Kind::Bool(*bool.value()),
+            edit::Expression::Null(_) => ExpressionKind::Null,
+            edit::Expression::Bool(bool) => ExpressionKind::Bool(*bool.value()),
             edit::Expression::Number(_) => {
                 let text: String = self.slice(expression.span()).split_whitespace().collect();
                 let number = Number::parse(&text);
-                Kind::Number(number.ok_or_else(|| {
-                    RawDiagnostic::new(span, "Invalid number literal", "This number is invalid or has too many digits.")
+                ExpressionKind::Number(number.ok_or_else(|| {
+                    SpanDiagnostic::new(
+                        span,
+                        "Invalid number literal",
+                        "This number is invalid or has too many digits.",
+                    )
                 })?)
             }
-            edit::Expression::String(text) => Kind::Text(Arc::from(text.as_str())),
-            edit::Expression::Array(items) => Kind::List(self.expressions(items)?),
+            edit::Expression::String(text) => ExpressionKind::Text(Arc::from(text.as_str())),
+            edit::Expression::Array(items) => ExpressionKind::List(self.expressions(items)?),
             edit::Expression::Object(object) => {
                 let items =
                     object.iter().map(|(key, value)| Ok((self.object_key(key)?, self.expression(value.expr())?)));
-                Kind::Object(items.collect::<ParseResult<_>>()?)
+                ExpressionKind::Object(items.collect::<ParseResult<_>>()?)
             }
             edit::Expression::StringTemplate(template) => self.template(template, template::TemplateStyle::Quoted)?,
             edit::Expression::HeredocTemplate(heredoc) => {
@@ -181,13 +186,13 @@ impl TreeBuilder<'_> {
             edit::Expression::Parenthesis(inner) => return self.expression(inner.inner()),
             edit::Expression::Variable(name) => {
                 let text = format!("${{{}}}", name.as_str());
-                Kind::Reference(Box::new(Reference {
+                ExpressionKind::Reference(Box::new(Reference {
                     root: Arc::from(name.as_str()),
                     steps: Vec::new(),
                     text: Arc::from(text),
                 }))
             }
-            edit::Expression::Conditional(expr) => Kind::Conditional(Box::new((
+            edit::Expression::Conditional(expr) => ExpressionKind::Conditional(Box::new((
                 self.expression(&expr.cond_expr)?,
                 self.expression(&expr.true_expr)?,
                 self.expression(&expr.false_expr)?,
@@ -196,19 +201,19 @@ impl TreeBuilder<'_> {
             edit::Expression::Traversal(traversal) => self.traversal(traversal, expression.span())?,
             edit::Expression::UnaryOp(operation) => {
                 let operator = match *operation.operator.value() {
-                    UnaryOperator::Neg => Unary::Negate,
-                    UnaryOperator::Not => Unary::Not,
+                    UnaryOperator::Neg => UnaryOp::Negate,
+                    UnaryOperator::Not => UnaryOp::Not,
                 };
-                Kind::Unary(operator, Box::new(self.expression(&operation.expr)?))
+                ExpressionKind::Unary(operator, Box::new(self.expression(&operation.expr)?))
             }
             edit::Expression::BinaryOp(operation) => {
                 let operator = binary_operator(*operation.operator.value());
-                Kind::Binary(
+                ExpressionKind::Binary(
                     operator,
                     Box::new((self.expression(&operation.lhs_expr)?, self.expression(&operation.rhs_expr)?)),
                 )
             }
-            edit::Expression::ForExpr(expr) => Kind::For(Box::new(For {
+            edit::Expression::ForExpr(expr) => ExpressionKind::For(Box::new(For {
                 key_name: expr.intro.key_var.as_ref().map(|name| Arc::from(name.as_str())),
                 value_name: Arc::from(expr.intro.value_var.as_str()),
                 collection: self.expression(&expr.intro.collection_expr)?,
@@ -224,17 +229,17 @@ impl TreeBuilder<'_> {
     fn object_key(&self, key: &ObjectKey) -> ParseResult<Expression> {
         match key {
             ObjectKey::Ident(name) => {
-                Ok(self.new_expression(Kind::Text(Arc::from(name.as_str())), self.span(name.span())))
+                Ok(self.new_expression(ExpressionKind::Text(Arc::from(name.as_str())), self.span(name.span())))
             }
             ObjectKey::Expression(edit::Expression::Traversal(traversal)) => {
                 let detail = "A key with a dot can mean two things: put it in quotes if it is a name, in parentheses if it is a reference.";
-                Err(RawDiagnostic::new(self.span(traversal.span()), "Ambiguous attribute key", detail))
+                Err(SpanDiagnostic::new(self.span(traversal.span()), "Ambiguous attribute key", detail))
             }
             ObjectKey::Expression(expression) => self.expression(expression),
         }
     }
 
-    fn call(&self, call: &edit::FuncCall) -> ParseResult<Kind> {
+    fn call(&self, call: &edit::FuncCall) -> ParseResult<ExpressionKind> {
         let name_span = self.span(call.name.name.span());
         let path = call.name.namespace.iter().map(|part| part.as_str()).chain([call.name.name.as_str()]);
         let end = name_span.end as usize;
@@ -243,7 +248,7 @@ impl TreeBuilder<'_> {
             self.span_override.unwrap_or(Span { start: name_span.start, end: after_paren as u32 });
         let arguments = self.expressions(call.args.iter())?;
         let name = path.collect::<Vec<_>>().join("::");
-        Ok(Kind::Call(Box::new(Call {
+        Ok(ExpressionKind::Call(Box::new(Call {
             name,
             name_span: name_and_paren_span,
             arguments,
@@ -251,54 +256,58 @@ impl TreeBuilder<'_> {
         })))
     }
 
-    fn traversal(&self, traversal: &edit::Traversal, range: Option<std::ops::Range<usize>>) -> ParseResult<Kind> {
+    fn traversal(
+        &self,
+        traversal: &edit::Traversal,
+        range: Option<std::ops::Range<usize>>,
+    ) -> ParseResult<ExpressionKind> {
         let steps = traversal.operators.iter().map(|operator| {
             let span = self.span(operator.span());
             let kind = match operator.value() {
-                TraversalOperator::GetAttr(name) => StepKind::Attribute(Arc::from(name.as_str())),
-                TraversalOperator::Index(key) => StepKind::Index(self.expression(key)?),
+                TraversalOperator::GetAttr(name) => TraversalStepKind::Attribute(Arc::from(name.as_str())),
+                TraversalOperator::Index(key) => TraversalStepKind::Index(self.expression(key)?),
                 TraversalOperator::LegacyIndex(index) => {
                     let number = Number::parse(&index.value().to_string()).unwrap_or_else(Number::zero);
-                    StepKind::Index(self.new_expression(Kind::Number(number), span))
+                    TraversalStepKind::Index(self.new_expression(ExpressionKind::Number(number), span))
                 }
-                TraversalOperator::AttrSplat(_) => StepKind::AttributeSplat,
-                TraversalOperator::FullSplat(_) => StepKind::FullSplat,
+                TraversalOperator::AttrSplat(_) => TraversalStepKind::AttributeSplat,
+                TraversalOperator::FullSplat(_) => TraversalStepKind::FullSplat,
             };
-            Ok(Step { span, kind })
+            Ok(TraversalStep { span, kind })
         });
-        let steps: Vec<Step> = steps.collect::<ParseResult<_>>()?;
+        let steps: Vec<TraversalStep> = steps.collect::<ParseResult<_>>()?;
         if let edit::Expression::Variable(name) = &traversal.expr {
             let text = format!("${{{}}}", self.slice(range));
-            return Ok(Kind::Reference(Box::new(Reference {
+            return Ok(ExpressionKind::Reference(Box::new(Reference {
                 root: Arc::from(name.as_str()),
                 steps,
                 text: Arc::from(text),
             })));
         }
-        Ok(Kind::Access(Box::new(Access { base: self.expression(&traversal.expr)?, steps })))
+        Ok(ExpressionKind::Traversal(Box::new(Traversal { base: self.expression(&traversal.expr)?, steps })))
     }
 }
 
-fn binary_operator(operator: BinaryOperator) -> Binary {
+fn binary_operator(operator: BinaryOperator) -> BinaryOp {
     match operator {
-        BinaryOperator::Eq => Binary::Equal,
-        BinaryOperator::NotEq => Binary::NotEqual,
-        BinaryOperator::LessEq => Binary::LessOrEqual,
-        BinaryOperator::GreaterEq => Binary::GreaterOrEqual,
-        BinaryOperator::Less => Binary::Less,
-        BinaryOperator::Greater => Binary::Greater,
-        BinaryOperator::Plus => Binary::Add,
-        BinaryOperator::Minus => Binary::Subtract,
-        BinaryOperator::Mul => Binary::Multiply,
-        BinaryOperator::Div => Binary::Divide,
-        BinaryOperator::Mod => Binary::Remainder,
-        BinaryOperator::And => Binary::And,
-        BinaryOperator::Or => Binary::Or,
+        BinaryOperator::Eq => BinaryOp::Equal,
+        BinaryOperator::NotEq => BinaryOp::NotEqual,
+        BinaryOperator::LessEq => BinaryOp::LessOrEqual,
+        BinaryOperator::GreaterEq => BinaryOp::GreaterOrEqual,
+        BinaryOperator::Less => BinaryOp::Less,
+        BinaryOperator::Greater => BinaryOp::Greater,
+        BinaryOperator::Plus => BinaryOp::Add,
+        BinaryOperator::Minus => BinaryOp::Subtract,
+        BinaryOperator::Mul => BinaryOp::Multiply,
+        BinaryOperator::Div => BinaryOp::Divide,
+        BinaryOperator::Mod => BinaryOp::Remainder,
+        BinaryOperator::And => BinaryOp::And,
+        BinaryOperator::Or => BinaryOp::Or,
     }
 }
 
 /// Translates an hcl-rs error into a message for the author of the file.
-fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> RawDiagnostic {
+fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> SpanDiagnostic {
     let mut offset = error.location().offset();
     // At the end of the input, the parser reports the last character instead of the position after it.
     if offset + 1 >= source.len() && error.message().contains("newline") {
@@ -316,7 +325,7 @@ fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> RawDiagn
     let span = Span::new(offset, offset + length);
     let message = error.message();
     if message.contains("nesting depth") || message.contains("chained binary operators") {
-        return RawDiagnostic::new(
+        return SpanDiagnostic::new(
             span,
             "Nesting too deep",
             "Blocks, expressions and operators are nested too deep here.",
@@ -325,37 +334,37 @@ fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> RawDiagn
     if message.contains("redefined attribute") {
         let name = &rest[..word_length];
         let detail = format!("The argument {name:?} was already set above. Each argument may be set only once.");
-        return RawDiagnostic::new(span, "Attribute redefined", detail);
+        return SpanDiagnostic::new(span, "Attribute redefined", detail);
     }
     if message.contains("redefined object key") {
-        return RawDiagnostic::new(span, "Duplicate object key", "This key was already set in the same object.");
+        return SpanDiagnostic::new(span, "Duplicate object key", "This key was already set in the same object.");
     }
     if message.contains("escape sequence") || message.contains("unicode") {
         let backslash = source[..offset].rfind('\\').unwrap_or(offset);
         let span = Span::new(backslash, (backslash + 1).max(offset));
         let detail = "The valid escape sequences are \\n, \\r, \\t, \\\", \\\\, \\uNNNN and \\UNNNNNNNN. Write \\\\ for a \
              backslash.";
-        return RawDiagnostic::new(span, "Invalid escape sequence", detail);
+        return SpanDiagnostic::new(span, "Invalid escape sequence", detail);
     }
     if message.starts_with("invalid expression") || (before.ends_with('=') && !before.ends_with("==")) {
         let detail = "Expected the start of an expression, but found an invalid expression token.";
         return match next {
-            None => RawDiagnostic::new(
+            None => SpanDiagnostic::new(
                 span,
                 "Missing expression",
                 "Expected the start of an expression, but found the end of the file.",
             ),
             Some('\'') => {
-                RawDiagnostic::new(span, "Invalid character", "Strings need double quotes (\"), not single quotes.")
+                SpanDiagnostic::new(span, "Invalid character", "Strings need double quotes (\"), not single quotes.")
             }
-            _ => RawDiagnostic::new(span, "Invalid expression", detail),
+            _ => SpanDiagnostic::new(span, "Invalid expression", detail),
         };
     }
     if before.is_empty() && !message.contains("structure") {
         return match next {
             Some('"') => {
                 let end = rest[1..].find(['"', '\n']).map_or(rest.len(), |end| end + 2);
-                RawDiagnostic::new(
+                SpanDiagnostic::new(
                     Span::new(offset, offset + end),
                     "Invalid argument name",
                     "Argument names must not be quoted.",
@@ -363,34 +372,34 @@ fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> RawDiagn
             }
             _ if rest.starts_with("...") => {
                 let detail = "An argument or block definition is required here.";
-                RawDiagnostic::new(span, MISPLACED_TOKEN, detail)
+                SpanDiagnostic::new(span, MISPLACED_TOKEN, detail)
                     .with_hint("... is a placeholder for omitted lines: replace it with the real ones")
             }
-            None => RawDiagnostic::new(
+            None => SpanDiagnostic::new(
                 span,
                 "Unexpected end of file",
                 "An argument, a block or a closing brace is required here.",
             ),
-            _ => RawDiagnostic::new(span, MISPLACED_TOKEN, "An argument or block definition is required here."),
+            _ => SpanDiagnostic::new(span, MISPLACED_TOKEN, "An argument or block definition is required here."),
         };
     }
     if message.contains("newline") || message.contains("\\n") {
         return match next {
             Some(',') => {
                 let detail = "Each argument needs its own line, without a trailing comma.";
-                RawDiagnostic::new(span, "Unexpected comma after argument", detail)
+                SpanDiagnostic::new(span, "Unexpected comma after argument", detail)
             }
             _ if before.contains('{') && !before.contains('}') => {
                 let detail =
                     "The opening brace must be followed by a newline, or by one argument and the closing brace.";
-                RawDiagnostic::new(span, "Invalid single-argument block definition", detail)
+                SpanDiagnostic::new(span, "Invalid single-argument block definition", detail)
             }
-            _ if before.ends_with('}') => RawDiagnostic::new(
+            _ if before.ends_with('}') => SpanDiagnostic::new(
                 span,
                 "Missing newline after block definition",
                 "A block definition must end with a newline.",
             ),
-            _ => RawDiagnostic::new(
+            _ => SpanDiagnostic::new(
                 span,
                 "Missing newline after argument",
                 "An argument definition must end with a newline.",
@@ -399,17 +408,17 @@ fn diagnostic_from_parser_error(source: &str, error: &parser::Error) -> RawDiagn
     }
     if message.starts_with("invalid structure") {
         let detail = "A label in quotes, an opening brace or an equals sign must follow here.";
-        return RawDiagnostic::new(span, "Invalid block definition", detail);
+        return SpanDiagnostic::new(span, "Invalid block definition", detail);
     }
     // If a brace is expected and a string is found, the string is a label that contains a template.
     if next == Some('"') && message.contains('{') {
         let detail = "A label must be a literal string, without ${…}. To compute a job's ID, use id = … instead.";
-        return RawDiagnostic::new(span, "Invalid string literal", detail);
+        return SpanDiagnostic::new(span, "Invalid string literal", detail);
     }
     let found = match next {
         None => "the end of the file".to_owned(),
         Some('\n' | '\r') => "the end of the line".to_owned(),
         Some(_) => format!("{:?}", &rest[..length]),
     };
-    RawDiagnostic::new(span, "Invalid syntax", format!("Found {found}: {message}."))
+    SpanDiagnostic::new(span, "Invalid syntax", format!("Found {found}: {message}."))
 }

@@ -58,7 +58,7 @@ impl Number {
         }
         let power = BigInt::from(10).pow(scale.unsigned_abs() as u32);
         let number = if scale < 0 { BigRational::new(digits, power) } else { BigRational::from(digits * power) };
-        Self(number).bounded()
+        Self(number).within_size_limit()
     }
 
     /// Converts via the shortest decimal that round-trips. Returns `None` for infinities and NaN.
@@ -111,32 +111,32 @@ impl Number {
     }
 
     pub fn add(&self, other: &Self) -> Option<Self> {
-        Self(&self.0 + &other.0).bounded()
+        Self(&self.0 + &other.0).within_size_limit()
     }
 
     pub fn subtract(&self, other: &Self) -> Option<Self> {
-        Self(&self.0 - &other.0).bounded()
+        Self(&self.0 - &other.0).within_size_limit()
     }
 
     pub fn multiply(&self, other: &Self) -> Option<Self> {
-        Self(&self.0 * &other.0).bounded()
+        Self(&self.0 * &other.0).within_size_limit()
     }
 
     /// None for a division by zero.
     pub fn divide(&self, other: &Self) -> Option<Self> {
-        if other.is_zero() { None } else { Self(&self.0 / &other.0).bounded() }
+        if other.is_zero() { None } else { Self(&self.0 / &other.0).within_size_limit() }
     }
 
     /// The remainder with the sign of the dividend; none for a division by zero.
     pub fn remainder(&self, other: &Self) -> Option<Self> {
-        if other.is_zero() { None } else { Self(&self.0 % &other.0).bounded() }
+        if other.is_zero() { None } else { Self(&self.0 % &other.0).within_size_limit() }
     }
 
     fn bits(&self) -> u64 {
         self.0.numer().bits() + self.0.denom().bits()
     }
 
-    fn bounded(self) -> Option<Self> {
+    fn within_size_limit(self) -> Option<Self> {
         if self.bits() <= MAX_BITS { Some(self) } else { None }
     }
 

@@ -3,7 +3,7 @@
 //! The parser reports an unclosed bracket or quote where it gave up, but users need the position where it was opened.
 //! The scan also bounds nesting, which protects the recursive code after it.
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::source::Span;
 
 pub(crate) const UNCLOSED_BLOCK: &str = "Unclosed configuration block";
@@ -37,7 +37,7 @@ enum Delimiter {
 }
 
 struct Scanner<'a> {
-    text: &'a [u8],
+    bytes: &'a [u8],
     source: &'a str,
     pos: usize,
     open_delimiters: Vec<(Delimiter, usize)>,
@@ -58,7 +58,7 @@ fn indent_end(text: &[u8], start: usize) -> usize {
 /// Checks that everything that is opened is closed.
 pub(crate) fn scan(source: &str) -> ParseResult<()> {
     Scanner {
-        text: source.as_bytes(),
+        bytes: source.as_bytes(),
         source,
         pos: 0,
         open_delimiters: Vec::new(),
@@ -72,7 +72,7 @@ pub(crate) fn scan(source: &str) -> ParseResult<()> {
 
 impl Scanner<'_> {
     fn run(&mut self) -> ParseResult<()> {
-        while self.pos < self.text.len() {
+        while self.pos < self.bytes.len() {
             match self.open_delimiters.last().map(|(delimiter, _)| *delimiter) {
                 Some(Delimiter::Quote) => self.scan_quoted()?,
                 Some(Delimiter::Heredoc { tag }) => self.scan_heredoc(tag)?,
@@ -86,13 +86,13 @@ impl Scanner<'_> {
     }
 
     fn peek(&self, ahead: usize) -> u8 {
-        self.text.get(self.pos + ahead).copied().unwrap_or(0)
+        self.bytes.get(self.pos + ahead).copied().unwrap_or(0)
     }
 
     fn push(&mut self, delimiter: Delimiter, length: usize) -> ParseResult<()> {
         if self.open_delimiters.len() >= MAX_DEPTH {
             let detail = format!("Brackets, templates and strings are nested more than {MAX_DEPTH} deep here.");
-            return Err(RawDiagnostic::new(Span::new(self.pos, self.pos + length), "Nesting too deep", detail));
+            return Err(SpanDiagnostic::new(Span::new(self.pos, self.pos + length), "Nesting too deep", detail));
         }
         self.open_delimiters.push((delimiter, self.pos));
         self.pos += length;
@@ -108,7 +108,7 @@ impl Scanner<'_> {
                 Some(length) => self.pos += length + 4,
                 None => {
                     let span = Span::new(self.pos, self.pos + 2);
-                    return Err(RawDiagnostic::new(
+                    return Err(SpanDiagnostic::new(
                         span,
                         "Unterminated comment",
                         "This comment is not closed by */ before the end of the file.",
@@ -147,7 +147,7 @@ impl Scanner<'_> {
         if let Some((Delimiter::Object { remaining }, offset)) = self.open_delimiters.last_mut() {
             if *remaining == 0 {
                 let detail = format!("An object literal may have at most {MAX_OBJECT_ITEMS} lines or items.");
-                return Err(RawDiagnostic::new(Span::new(*offset, *offset + 1), "Object too large", detail));
+                return Err(SpanDiagnostic::new(Span::new(*offset, *offset + 1), "Object too large", detail));
             }
             *remaining -= 1;
         }
@@ -157,11 +157,11 @@ impl Scanner<'_> {
     /// Returns the offsets of the current line and of its first word. Each byte is searched only once.
     fn current_line(&mut self) -> (usize, usize) {
         let (start, first_word, searched_to) = self.line_cache;
-        let newline = self.text[searched_to..self.pos]
+        let newline = self.bytes[searched_to..self.pos]
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map(|offset| searched_to + offset + 1);
-        let (start, first_word) = newline.map_or((start, first_word), |start| (start, indent_end(self.text, start)));
+        let (start, first_word) = newline.map_or((start, first_word), |start| (start, indent_end(self.bytes, start)));
         self.line_cache = (start, first_word, self.pos);
         (start, first_word)
     }
@@ -185,7 +185,7 @@ impl Scanner<'_> {
             | (Some((Delimiter::Bracket, _)), b']') => {}
             (None, _) => {
                 let detail = format!("This {closer} has no matching opening bracket.");
-                return Err(RawDiagnostic::new(span, "Unexpected closing bracket", detail));
+                return Err(SpanDiagnostic::new(span, "Unexpected closing bracket", detail));
             }
             (Some((delimiter, offset)), _) => {
                 let (opener, expected) = match delimiter {
@@ -196,7 +196,7 @@ impl Scanner<'_> {
                 };
                 let line = self.line_of(*offset);
                 let detail = format!("The {opener} of line {line} must be closed by {expected} before this {closer}.");
-                return Err(RawDiagnostic::new(span, "Unexpected closing bracket", detail));
+                return Err(SpanDiagnostic::new(span, "Unexpected closing bracket", detail));
             }
         }
         self.open_delimiters.pop();
@@ -205,21 +205,21 @@ impl Scanner<'_> {
     }
 
     fn line_of(&self, offset: usize) -> usize {
-        self.text[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
+        self.bytes[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
     }
 
     fn skip_line(&mut self) {
-        self.pos = self.text[self.pos..]
+        self.pos = self.bytes[self.pos..]
             .iter()
             .position(|byte| *byte == b'\n')
-            .map_or(self.text.len(), |length| self.pos + length);
+            .map_or(self.bytes.len(), |length| self.pos + length);
     }
 
     fn scan_quoted(&mut self) -> ParseResult<()> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
             b'"' => {
-                self.end_template()?;
+                self.end_string_or_heredoc()?;
                 self.pos += 1;
             }
             b'\\' => self.pos += 2,
@@ -229,7 +229,7 @@ impl Scanner<'_> {
                 let opened_at = self.open_delimiters.last().map_or(0, |(_, offset)| *offset);
                 let span = Span::new(opened_at, self.pos);
                 let detail = "A quoted string cannot span lines. Write \\n for a line break, or use a heredoc (<<EOT).";
-                return Err(RawDiagnostic::new(span, "Invalid multi-line string", detail));
+                return Err(SpanDiagnostic::new(span, "Invalid multi-line string", detail));
             }
             _ => self.pos += 1,
         }
@@ -238,34 +238,34 @@ impl Scanner<'_> {
 
     fn heredoc_start(&mut self) -> ParseResult<()> {
         let start = self.pos + if self.peek(2) == b'-' { 3 } else { 2 };
-        let length = self.text[start.min(self.text.len())..]
+        let length = self.bytes[start.min(self.bytes.len())..]
             .iter()
             .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-') || **byte >= 0x80)
             .count();
         let end = start + length;
-        let rest = self.text.get(end..).unwrap_or_default();
+        let rest = self.bytes.get(end..).unwrap_or_default();
         if length == 0 || !(rest.starts_with(b"\n") || rest.starts_with(b"\r\n")) {
             // This is not a heredoc; the parser will report the error.
             self.pos += 2;
             return Ok(());
         }
         self.push(Delimiter::Heredoc { tag: (start, end) }, end - self.pos)?;
-        self.next_line(start, end)
+        self.next_heredoc_line(start, end)
     }
 
     /// Goes to the start of the next line; leaves the heredoc if that line is its end.
-    fn next_line(&mut self, start: usize, end: usize) -> ParseResult<()> {
+    fn next_heredoc_line(&mut self, start: usize, end: usize) -> ParseResult<()> {
         self.skip_line();
-        self.pos = (self.pos + 1).min(self.text.len());
-        let line = &self.text[self.pos..];
+        self.pos = (self.pos + 1).min(self.bytes.len());
+        let line = &self.bytes[self.pos..];
         let indent = line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count();
-        let tag = &self.text[start..end];
+        let tag = &self.bytes[start..end];
         let after = line.get(indent + tag.len()).copied().unwrap_or(b'\n');
         if line[indent..].starts_with(tag)
             && !(after.is_ascii_alphanumeric() || matches!(after, b'_' | b'-') || after >= 0x80)
         {
             let length = indent + tag.len();
-            self.end_template()?;
+            self.end_string_or_heredoc()?;
             self.pos += length;
         }
         Ok(())
@@ -292,7 +292,7 @@ impl Scanner<'_> {
                     .filter(|(open_depth, open_keyword, _)| *open_depth == depth && *open_keyword == opener);
                 if last.is_none() {
                     let detail = format!("This %{{ {keyword} }} has no matching %{{ {opener} }}.");
-                    return Err(RawDiagnostic::new(
+                    return Err(SpanDiagnostic::new(
                         Span::new(self.pos, self.pos + 2),
                         "Unexpected template directive",
                         detail,
@@ -308,18 +308,18 @@ impl Scanner<'_> {
         self.directives.push((self.open_delimiters.len(), keyword, self.pos));
         if self.directives.len() > MAX_DEPTH {
             let detail = format!("Template directives are nested more than {MAX_DEPTH} deep here.");
-            return Err(RawDiagnostic::new(Span::new(self.pos, self.pos + 2), "Nesting too deep", detail));
+            return Err(SpanDiagnostic::new(Span::new(self.pos, self.pos + 2), "Nesting too deep", detail));
         }
         self.push(Delimiter::Template, 2)
     }
 
     /// Leaves a string or heredoc.
-    fn end_template(&mut self) -> ParseResult<()> {
+    fn end_string_or_heredoc(&mut self) -> ParseResult<()> {
         if let Some((depth, keyword, offset)) = self.directives.last()
             && *depth == self.open_delimiters.len()
         {
             let detail = format!("This %{{ {keyword} }} has no %{{ end{keyword} }} before the end of its string.");
-            return Err(RawDiagnostic::new(Span::new(*offset, offset + 2), "Unclosed template directive", detail));
+            return Err(SpanDiagnostic::new(Span::new(*offset, offset + 2), "Unclosed template directive", detail));
         }
         self.open_delimiters.pop();
         Ok(())
@@ -328,7 +328,7 @@ impl Scanner<'_> {
     fn scan_heredoc(&mut self, (start, end): (usize, usize)) -> ParseResult<()> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
-            b'\n' => self.next_line(start, end)?,
+            b'\n' => self.next_heredoc_line(start, end)?,
             b'$' | b'%' if next == byte && self.peek(2) == b'{' => self.pos += 3,
             b'$' | b'%' if next == b'{' => self.template_sequence()?,
             _ => self.pos += 1,
@@ -336,42 +336,42 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn unclosed_error(&self, delimiter: Delimiter, offset: usize) -> RawDiagnostic {
-        let end = self.text.len();
+    fn unclosed_error(&self, delimiter: Delimiter, offset: usize) -> SpanDiagnostic {
+        let end = self.bytes.len();
         let line = self.line_of(offset);
         match delimiter {
             Delimiter::Quote => {
                 let detail = format!(
                     "No closing marker was found for the string: the quote that opens in line {line} is never closed."
                 );
-                RawDiagnostic::new(Span::new(end, end), "Unterminated template string", detail)
+                SpanDiagnostic::new(Span::new(end, end), "Unterminated template string", detail)
             }
             Delimiter::Heredoc { tag: (start, tag_end) } => {
                 let tag = self.source.get(start..tag_end).unwrap_or_default();
                 let detail = format!("This heredoc is not terminated: it needs a line that contains only {tag}.");
-                RawDiagnostic::new(Span::new(offset, tag_end), "Unterminated template string", detail)
+                SpanDiagnostic::new(Span::new(offset, tag_end), "Unterminated template string", detail)
             }
             Delimiter::Template => {
                 let detail = "There is no closing brace for this template sequence before the end of the file.";
-                RawDiagnostic::new(Span::new(offset, offset + 2), "Unclosed template interpolation sequence", detail)
+                SpanDiagnostic::new(Span::new(offset, offset + 2), "Unclosed template interpolation sequence", detail)
             }
-            Delimiter::Parenthesis => RawDiagnostic::new(
+            Delimiter::Parenthesis => SpanDiagnostic::new(
                 Span::new(offset, offset + 1),
                 "Unclosed parenthesis",
                 "There is no closing parenthesis for this before the end of the file.",
             ),
-            Delimiter::Bracket => RawDiagnostic::new(
+            Delimiter::Bracket => SpanDiagnostic::new(
                 Span::new(offset, offset + 1),
                 "Unclosed bracket",
                 "There is no closing bracket for this list before the end of the file.",
             ),
             Delimiter::Object { .. } => {
                 let detail = "There is no closing brace for this object before the end of the file.";
-                RawDiagnostic::new(Span::new(offset, offset + 1), "Unclosed object", detail)
+                SpanDiagnostic::new(Span::new(offset, offset + 1), "Unclosed object", detail)
             }
             Delimiter::Brace { .. } => {
                 let detail = "There is no closing brace for this block before the end of the file.";
-                let diagnostic = RawDiagnostic::new(Span::new(offset, offset + 1), UNCLOSED_BLOCK, detail);
+                let diagnostic = SpanDiagnostic::new(Span::new(offset, offset + 1), UNCLOSED_BLOCK, detail);
                 match self.misindented_block {
                     Some((first_word, closer)) => {
                         let header = self

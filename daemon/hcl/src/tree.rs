@@ -54,24 +54,24 @@ pub struct Label {
 #[derive(Debug)]
 pub struct Expression {
     pub span: Span,
-    pub kind: Kind,
+    pub kind: ExpressionKind,
 }
 
 #[derive(Debug)]
-pub enum Kind {
+pub enum ExpressionKind {
     Null,
     Bool(bool),
     Number(Number),
     Text(Arc<str>),
-    Template(Vec<Part>),
+    Template(Vec<TemplatePart>),
     List(Vec<Expression>),
     /// An object as written; a bare word as key is a `Text`.
     Object(Vec<(Expression, Expression)>),
     Reference(Box<Reference>),
-    Access(Box<Access>),
+    Traversal(Box<Traversal>),
     Call(Box<Call>),
-    Unary(Unary, Box<Expression>),
-    Binary(Binary, Box<(Expression, Expression)>),
+    Unary(UnaryOp, Box<Expression>),
+    Binary(BinaryOp, Box<(Expression, Expression)>),
     Conditional(Box<(Expression, Expression, Expression)>),
     For(Box<For>),
 }
@@ -80,26 +80,26 @@ pub enum Kind {
 #[derive(Debug)]
 pub struct Reference {
     pub root: Arc<str>,
-    pub steps: Vec<Step>,
+    pub steps: Vec<TraversalStep>,
     /// The source text, which stays in the job if the name is a runtime variable such as `${attr.kernel.name}`.
     pub text: Arc<str>,
 }
 
 /// A traversal applied to the result of an expression.
 #[derive(Debug)]
-pub struct Access {
+pub struct Traversal {
     pub base: Expression,
-    pub steps: Vec<Step>,
+    pub steps: Vec<TraversalStep>,
 }
 
 #[derive(Debug)]
-pub struct Step {
+pub struct TraversalStep {
     pub span: Span,
-    pub kind: StepKind,
+    pub kind: TraversalStepKind,
 }
 
 #[derive(Debug)]
-pub enum StepKind {
+pub enum TraversalStepKind {
     Attribute(Arc<str>),
     Index(Expression),
     /// `.*`: the attributes after it are taken from each element.
@@ -119,13 +119,13 @@ pub struct Call {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unary {
+pub enum UnaryOp {
     Negate,
     Not,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Binary {
+pub enum BinaryOp {
     Equal,
     NotEqual,
     Less,
@@ -156,10 +156,10 @@ pub struct For {
 
 /// A part of a template.
 #[derive(Debug)]
-pub enum Part {
+pub enum TemplatePart {
     Text(String),
     Value(Expression),
-    If(Expression, Vec<Part>, Vec<Part>),
+    If(Expression, Vec<TemplatePart>, Vec<TemplatePart>),
     For(TemplateFor),
 }
 
@@ -168,5 +168,5 @@ pub struct TemplateFor {
     pub key_name: Option<Arc<str>>,
     pub value_name: Arc<str>,
     pub collection: Expression,
-    pub body: Vec<Part>,
+    pub body: Vec<TemplatePart>,
 }

@@ -65,9 +65,9 @@ pub trait AgentHandle: Send + Sync {
     /// When the agent started.
     fn started_at(&self) -> nomadd_model::Time;
     /// The metrics in Prometheus' text format, including the given `gauges`.
-    fn prometheus(&self, gauges: &[Gauge]) -> String;
+    fn prometheus_text(&self, gauges: &[Gauge]) -> String;
     /// The metrics in Nomad's JSON format, including the given `gauges`.
-    fn metrics(&self, gauges: &[Gauge]) -> nomadd_model::MetricsSummary;
+    fn metrics_summary(&self, gauges: &[Gauge]) -> nomadd_model::MetricsSummary;
 }
 
 /// A gauge that is sampled when metrics are requested.
@@ -76,13 +76,13 @@ pub struct Gauge {
     /// The dotted name, as in Nomad.
     pub name: &'static str,
     /// The labels.
-    pub labels: Labels,
+    pub labels: MetricLabels,
     /// The sampled value.
     pub value: f64,
 }
 
 /// Label names and values, shared by the gauges of one object.
-pub type Labels = Arc<Vec<(&'static str, SharedStr)>>;
+pub type MetricLabels = Arc<Vec<(&'static str, SharedStr)>>;
 
 /// The state that handlers can access. Clones share it.
 #[derive(Clone)]

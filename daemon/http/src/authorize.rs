@@ -9,12 +9,12 @@ mod stream;
 use std::sync::{Arc, LazyLock};
 
 use axum::http::HeaderMap;
-pub(crate) use decide::{RequestedObject, decide, denied};
+pub(crate) use decide::{RequestedObject, check_access, denied};
 pub(crate) use job::authorize_job;
-use nomadd_acl::{Acl, Capability};
+use nomadd_acl::{Acl, NamespaceCapability};
 use nomadd_model::{Grant, Redacted, SharedStr};
 pub use resolve::Authorizer;
-pub(crate) use resolve::resolve;
+pub(crate) use resolve::resolve_valid_token;
 pub(crate) use stream::PermissionGuard;
 
 use crate::app::App;
@@ -60,24 +60,24 @@ impl Authorization {
 /// The namespaces that a list covers: the requested one, or with `*` all that the caller may read.
 #[derive(Clone, Debug)]
 pub struct NamespaceFilter {
-    requested: SharedStr,
-    rule: Access,
+    requested_namespace: SharedStr,
+    required_access: Access,
     caller: Authorization,
 }
 
 impl NamespaceFilter {
-    pub(crate) fn new(requested: SharedStr, rule: Access, caller: &Authorization) -> Self {
-        Self { requested, rule, caller: caller.clone() }
+    pub(crate) fn new(requested_namespace: SharedStr, required_access: Access, caller: &Authorization) -> Self {
+        Self { requested_namespace, required_access, caller: caller.clone() }
     }
 
     /// Whether the objects of a namespace are listed.
     pub fn includes(&self, namespace: &str) -> bool {
-        (self.requested == "*" || self.requested == namespace) && self.may_read(namespace)
+        (self.requested_namespace == "*" || self.requested_namespace == namespace) && self.may_read(namespace)
     }
 
     /// Whether the caller may read the listed kind of object in a namespace.
     pub fn may_read(&self, namespace: &str) -> bool {
-        match self.rule {
+        match self.required_access {
             _ if self.caller.acl.is_management() => true,
             Access::List(capabilities) => self.caller.allows(namespace, capabilities),
             Access::Services => self.caller.acl.allows_services(namespace),
@@ -104,7 +104,7 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
     if !app.info.acl_enabled {
         return Ok(UNRESTRICTED.clone());
     }
-    let grant = resolve(app, secret).await?;
+    let grant = resolve_valid_token(app, secret).await?;
     let (cache_key, acl) = app.authorizer.acl_cache.get_with_id(&grant);
     Ok(Authorization { grant, acl, cache_key, secret_id: Redacted(secret.to_owned()) })
 }
@@ -114,33 +114,33 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
 pub(crate) async fn enforce(
     app: &App,
     req: &mut ApiRequest,
-    rule: Access,
+    required_access: Access,
     name: &str,
 ) -> Result<Option<PermissionGuard>, ApiError> {
-    req.rule = rule;
-    if app.info.acl_enabled && matches!(rule, Access::Public | Access::Exec) {
+    req.required_access = required_access;
+    if app.info.acl_enabled && matches!(required_access, Access::Public | Access::Exec) {
         return Ok(None);
     }
     req.authorization = authenticate(app, token_from_headers(&req.headers)).await?;
     if !app.info.acl_enabled {
         return Ok(None);
     }
-    let requested_object = match rule {
+    let requested_object = match required_access {
         _ if req.authorization.acl.is_management() => RequestedObject::default(),
-        Access::OnObject(ObjectKind::Allocation, [Capability::ReadJob])
+        Access::NamespaceOfObject(ObjectKind::Allocation, [NamespaceCapability::ReadJob])
             if caller_node_runs_job(app, &req.authorization, name) =>
         {
             return Ok(None);
         }
-        Access::OnObject(object, capabilities) => {
-            decide(Access::InBody(capabilities), &RequestedObject::default(), &req.authorization)?;
+        Access::NamespaceOfObject(object, capabilities) => {
+            check_access(Access::NamespaceInBody(capabilities), &RequestedObject::default(), &req.authorization)?;
             look_up_object(app, object, name)?
         }
         Access::AllocationData => look_up_object(app, ObjectKind::Allocation, name)?,
         _ => RequestedObject { namespace: req.namespace(), name: name.into(), ..RequestedObject::default() },
     };
-    decide(rule, &requested_object, &req.authorization)?;
-    Ok(Some(PermissionGuard::new(app, rule, requested_object, &req.authorization)))
+    check_access(required_access, &requested_object, &req.authorization)?;
+    Ok(Some(PermissionGuard::new(app, required_access, requested_object, &req.authorization)))
 }
 
 /// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
@@ -197,20 +197,20 @@ pub(crate) async fn authorize_exec(
     id: &str,
     task: &str,
 ) -> Result<Option<PermissionGuard>, ApiError> {
-    const EXEC: AnyOfCapabilities = &[Capability::AllocExec];
+    const EXEC: AnyOfCapabilities = &[NamespaceCapability::AllocExec];
     const ISOLATED_DRIVERS: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];
     if !app.info.acl_enabled {
         return Ok(None);
     }
     let caller = authenticate(app, secret).await?;
-    decide(Access::InBody(EXEC), &RequestedObject::default(), &caller)?;
+    check_access(Access::NamespaceInBody(EXEC), &RequestedObject::default(), &caller)?;
     let requested_object = look_up_object(app, ObjectKind::Allocation, id)?;
     caller.require(&requested_object.namespace, EXEC)?;
     let local_allocation = app.client()?.allocation(id.parse().unwrap_or_default());
     let task =
         local_allocation.as_ref().and_then(|found| found.job.as_ref()?.group(&found.allocation.task_group)?.task(task));
     if task.is_none_or(|task| !ISOLATED_DRIVERS.contains(&task.driver.as_str())) {
-        caller.require(&requested_object.namespace, &[Capability::AllocNodeExec])?;
+        caller.require(&requested_object.namespace, &[NamespaceCapability::AllocNodeExec])?;
     }
     Ok(Some(PermissionGuard::new(app, Access::Exec, requested_object, &caller)))
 }

@@ -188,7 +188,7 @@ pub async fn list(
             build(&state)
         })?;
     meta.next_token = body.next_token;
-    response::for_read_bytes(&meta, body.bytes)
+    response::query_response_from_body(&meta, body.bytes)
 }
 
 /// The cache key: the list's name, the caller's ACL rules, and the parameters except those that control blocking.

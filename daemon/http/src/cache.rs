@@ -57,9 +57,9 @@ pub(crate) struct IndexedCache<T> {
 pub struct Cache {
     bodies: IndexedCache<CachedBody>,
     /// The sort keys, with the allocation IDs, of long allocation lists.
-    pub(crate) allocations: IndexedCache<allocations::Selection>,
+    pub(crate) allocations: IndexedCache<allocations::SortedPageKeys>,
     /// The pages of `/v1/jobs/statuses`.
-    pub(crate) statuses: IndexedCache<jobs::Page>,
+    pub(crate) statuses: IndexedCache<jobs::JobStatusPage>,
     /// Limits how often blocking queries on lists are woken.
     pub(crate) throttle: WatchThrottle,
     /// The threads that scan the cluster state, separate from the async runtime's and the scheduler's.

@@ -44,7 +44,7 @@ const MAX_IDLE_CONNECTIONS: usize = 512;
 
 /// An agent that a request can be forwarded to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Peer {
+pub enum ForwardTarget {
     /// The target resolved to this agent.
     Local,
     /// A server, by `HOST:PORT` of its RPC port.
@@ -102,34 +102,34 @@ pub trait Forwarder: Send + Sync {
     /// This agent's current role.
     fn role(&self) -> AgentRole;
     /// The leader.
-    fn leader(&self) -> Result<Peer, ForwardError>;
+    fn leader(&self) -> Result<ForwardTarget, ForwardError>;
     /// The currently preferred server.
-    fn any_server(&self) -> Result<Peer, ForwardError>;
+    fn any_server(&self) -> Result<ForwardTarget, ForwardError>;
     /// A server by name or id.
-    fn server(&self, name: &str) -> Result<Peer, ForwardError>;
+    fn server(&self, name: &str) -> Result<ForwardTarget, ForwardError>;
     /// A server of a region.
-    fn region(&self, name: &str) -> Result<Peer, ForwardError>;
+    fn region(&self, name: &str) -> Result<ForwardTarget, ForwardError>;
     /// The agent of a node, or the server that can reach it.
-    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError>;
+    async fn node(&self, id: NodeId) -> Result<ForwardTarget, ForwardError>;
     /// Opens a stream over which the other agent serves its API.
-    async fn open(&self, peer: &Peer) -> Result<Tunnel, ForwardError>;
+    async fn open(&self, peer: &ForwardTarget) -> Result<Tunnel, ForwardError>;
     /// Waits until this server has applied all writes acknowledged before the call (Raft's read index).
     async fn catch_up(&self) -> Result<(), ForwardError>;
 }
 
 /// The pool of idle connections, by peer.
 #[derive(Default)]
-pub struct ConnectionPool(Mutex<BTreeMap<Peer, Vec<SendRequest<Body>>>>);
+pub struct ConnectionPool(Mutex<BTreeMap<ForwardTarget, Vec<SendRequest<Body>>>>);
 
 impl ConnectionPool {
-    fn take(&self, peer: &Peer) -> Option<SendRequest<Body>> {
+    fn take(&self, peer: &ForwardTarget) -> Option<SendRequest<Body>> {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let senders = idle.get_mut(peer)?;
         senders.retain(|sender| !sender.is_closed());
         let index = senders.iter().position(SendRequest::is_ready)?;
         Some(senders.swap_remove(index))
     }
-    fn put(&self, peer: &Peer, sender: SendRequest<Body>) {
+    fn put(&self, peer: &ForwardTarget, sender: SendRequest<Body>) {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let senders = idle.entry(peer.clone()).or_default();
         if senders.len() < MAX_IDLE_CONNECTIONS {
@@ -152,7 +152,7 @@ pub(crate) enum DispatchOutcome {
 }
 
 /// Forwards a request, unless this agent serves it.
-pub(crate) async fn dispatch(app: &App, request: Request<Body>) -> Result<DispatchOutcome, ApiError> {
+pub(crate) async fn forward_unless_local(app: &App, request: Request<Body>) -> Result<DispatchOutcome, ApiError> {
     let Some(forwarder) = &app.forwarder else { return Ok(DispatchOutcome::Local(request)) };
     let query = request.uri().query().unwrap_or_default();
     let hops = hop_count(request.headers());
@@ -226,7 +226,7 @@ pub(crate) async fn to_node(app: &App, id: NodeId, req: ApiRequest, body: Bytes)
     let uri: Uri = format!("{}{separator}node_id={id}", req.uri).parse().map_err(|_| ApiError::unknown_path())?;
     let mut request = Request::new(Body::from(body));
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (req.method, uri, req.headers);
-    match dispatch(app, request).await? {
+    match forward_unless_local(app, request).await? {
         DispatchOutcome::Forwarded(response) => Ok(response),
         DispatchOutcome::Local(_) => Err(ApiError::not_found(format!("Unknown node {id}"))),
     }
@@ -253,7 +253,7 @@ async fn deliver(
             Destination::Node(id) => forwarder.node(*id).await,
         };
         let reason = match peer {
-            Ok(Peer::Local) => {
+            Ok(ForwardTarget::Local) => {
                 if let Some(upgrade) = caller_upgrade {
                     request.extensions_mut().insert(upgrade);
                 }
@@ -312,7 +312,7 @@ async fn send(
     app: &App,
     forwarder: &Arc<dyn Forwarder>,
     destination: &Destination,
-    peer: &Peer,
+    peer: &ForwardTarget,
     request: Request<Body>,
 ) -> Result<SendOutcome, ApiError> {
     let mut leader_changed = std::pin::pin!(wait_until_leader_lost(forwarder, destination, peer));
@@ -352,7 +352,7 @@ fn unknown_outcome(reason: impl std::fmt::Display) -> ApiError {
 async fn wait_until_leader_lost(
     forwarder: &Arc<dyn Forwarder>,
     destination: &Destination,
-    peer: &Peer,
+    peer: &ForwardTarget,
 ) -> ForwardError {
     if !matches!(destination, Destination::Leader) {
         return std::future::pending().await;
@@ -370,7 +370,7 @@ async fn wait_until_leader_lost(
 async fn acquire_sender(
     app: &App,
     forwarder: &Arc<dyn Forwarder>,
-    peer: &Peer,
+    peer: &ForwardTarget,
 ) -> Result<SendRequest<Body>, ForwardError> {
     if let Some(sender) = app.connection_pool.take(peer) {
         return Ok(sender);

@@ -28,9 +28,11 @@ mod target;
 mod view;
 mod watch_throttle;
 
-pub use app::{AgentHandle, AgentInfo, App, Cache, Gauge, Labels};
+pub use app::{AgentHandle, AgentInfo, App, Cache, Gauge, MetricLabels};
 pub use authorize::Authorizer;
-pub use forward::{AgentRole, ConnectionPool, ForwardError, Forwarder, Peer};
-pub use listen::{Limits, ListenError, Listener, TlsProvider, is_valid_header, serve, serve_stream, serve_task_api};
-pub use loopback::{Method, request};
+pub use forward::{AgentRole, ConnectionPool, ForwardError, ForwardTarget, Forwarder};
+pub use listen::{
+    ConnectionLimits, ListenError, Listener, TlsProvider, is_valid_header, serve, serve_stream, serve_task_api,
+};
+pub use loopback::{Method, call_own_api};
 pub use nomadd_filter as filter;

@@ -59,7 +59,7 @@ struct ChunkWriter<K, W> {
     /// How many keys have been written or skipped.
     position: usize,
     format: Format,
-    write: W,
+    serialize_entry: W,
     stage: Stage,
 }
 
@@ -73,13 +73,20 @@ enum Stage {
     Done,
 }
 
-/// Returns the list as a streamed body. `write` serializes the entry for a key, or returns `None` if there is none.
-pub(crate) fn body<K, W>(tasks: &Tasks, state: Arc<State>, keys: Arc<Vec<K>>, format: Format, write: W) -> Body
+/// Returns the list as a streamed body. `serialize_entry` serializes the entry for a key, or returns `None` if there is none.
+pub(crate) fn body<K, W>(
+    tasks: &Tasks,
+    state: Arc<State>,
+    keys: Arc<Vec<K>>,
+    format: Format,
+    serialize_entry: W,
+) -> Body
 where
     K: Send + Sync + 'static,
     W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>> + Send + 'static,
 {
-    let writer = ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, write, stage: Stage::Start };
+    let writer =
+        ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, serialize_entry, stage: Stage::Start };
     let (reader_guard, reader_dropped) = oneshot::channel::<()>();
     // The timeout runs in its own async task, because a stalled reader never polls the body and would hold the state
     // forever.
@@ -113,7 +120,7 @@ impl<K, W: Fn(&State, &K) -> Option<serde_json::Result<Vec<u8>>>> ChunkWriter<K,
                 break;
             };
             self.position += 1;
-            match (self.write)(&state, key) {
+            match (self.serialize_entry)(&state, key) {
                 None => {}
                 Some(Ok(entry)) => {
                     chunk.extend_from_slice(if self.stage == Stage::Start { first } else { between });
@@ -144,10 +151,17 @@ mod tests {
     /// The chunks of a list of the even numbers below a limit.
     fn chunks(limit: u32, format: Format) -> Vec<Bytes> {
         let state = Arc::new(State::new());
-        let write = |_: &State, number: &u32| (number & 1 == 0).then(|| format.serialize_entry(&entry(*number)));
+        let serialize_entry =
+            |_: &State, number: &u32| (number & 1 == 0).then(|| format.serialize_entry(&entry(*number)));
         let keys = Arc::new((0..limit).collect());
-        let mut writer =
-            ChunkWriter { state: Arc::downgrade(&state), keys, position: 0, format, write, stage: Stage::Start };
+        let mut writer = ChunkWriter {
+            state: Arc::downgrade(&state),
+            keys,
+            position: 0,
+            format,
+            serialize_entry,
+            stage: Stage::Start,
+        };
         std::iter::from_fn(|| writer.next_chunk()).map(Result::unwrap).collect()
     }
 

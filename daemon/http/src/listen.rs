@@ -53,7 +53,7 @@ const MAX_WAITING: usize = 1024;
 
 /// The limits of the listener.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ConnectionLimits {
     /// The maximum number of connections per IP address; 0 means no limit.
     pub connections_per_client: usize,
     /// The TLS handshake timeout.
@@ -110,7 +110,7 @@ impl Listener {
 pub type TlsProvider = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<CaRemovalSignal>) + Send + Sync>;
 
 /// Serves the API until the runtime is shut down.
-pub fn serve(app: App, listener: Listener, limits: Limits, tls: Option<TlsProvider>) {
+pub fn serve(app: App, listener: Listener, limits: ConnectionLimits, tls: Option<TlsProvider>) {
     let tasks = app.runtime.tasks.clone();
     let listener_state = ListenerState::new(app);
     let limiter = ConnectionLimiter::new(limits.connections_per_client);
@@ -230,7 +230,7 @@ async fn require_token(app: &App, secret: &str) -> Result<(), ApiError> {
         let text = "Unauthorized: the Task API needs a token, such as the task's own (identity { env = true })";
         return Err(ApiError::new(axum::http::StatusCode::UNAUTHORIZED, text));
     }
-    authorize::resolve(app, secret).await.map(drop)
+    authorize::resolve_valid_token(app, secret).await.map(drop)
 }
 
 /// The state shared by all connections of a listener.
@@ -444,7 +444,7 @@ async fn handle(
             return error.into_response();
         }
     }
-    let request = match forward::dispatch(app, request.map(Body::new)).await {
+    let request = match forward::forward_unless_local(app, request.map(Body::new)).await {
         Ok(DispatchOutcome::Local(request)) => request,
         // A forwarded response keeps the headers of the agent that served it.
         Ok(DispatchOutcome::Forwarded(response)) => return response,
@@ -470,7 +470,7 @@ async fn handle(
             upgrade,
             park_handle,
             authorization: Authorization::default(),
-            rule: route::Access::Management,
+            required_access: route::Access::Management,
         };
         route::handle(app, &path, req).await
     };

@@ -21,7 +21,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 ///
 /// # Errors
 /// Returns the text of an unsuccessful response, or the transport error.
-pub async fn request(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
+pub async fn call_own_api(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
     let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
     app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), server_end));
     let describe_error = |error: &dyn std::fmt::Display| format!("{path}: {error}");

@@ -60,7 +60,7 @@ pub struct ApiRequest {
     /// The caller's permissions. Empty until the route's access rule has been enforced.
     pub authorization: Authorization,
     /// The route's access rule.
-    pub(crate) rule: Access,
+    pub(crate) required_access: Access,
 }
 
 impl ApiRequest {
@@ -89,7 +89,7 @@ impl ApiRequest {
         self.parameter("stale").is_some_and(enables_stale)
     }
     /// A numeric parameter; `None` if absent or empty.
-    pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
+    pub fn numeric_parameter<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
         match self.parameter(name) {
             None | Some("") => Ok(None),
             Some(text) => text.parse().map(Some).map_err(|_| {
@@ -102,7 +102,7 @@ impl ApiRequest {
         self.method == Method::GET || self.method == Method::HEAD
     }
     /// Whether the method is PUT or POST.
-    pub fn is_put(&self) -> bool {
+    pub fn is_put_or_post(&self) -> bool {
         self.method == Method::PUT || self.method == Method::POST
     }
     /// Rejects methods other than GET and HEAD.
@@ -111,7 +111,7 @@ impl ApiRequest {
     }
     /// Rejects methods other than PUT and POST.
     pub fn require_put(&self) -> Result<(), ApiError> {
-        if self.is_put() { Ok(()) } else { Err(ApiError::method_not_allowed()) }
+        if self.is_put_or_post() { Ok(()) } else { Err(ApiError::method_not_allowed()) }
     }
 
     /// The namespace that the request names, or `default`.
@@ -123,7 +123,7 @@ impl ApiRequest {
     }
     /// The namespaces that a list covers.
     pub fn namespace_filter(&self) -> NamespaceFilter {
-        NamespaceFilter::new(self.namespace(), self.rule, &self.authorization)
+        NamespaceFilter::new(self.namespace(), self.required_access, &self.authorization)
     }
     /// The namespace of a write: the parameter, else the body's, else `default`.
     pub fn namespace_for(&self, body_namespace: Option<&str>) -> SharedStr {

@@ -26,7 +26,7 @@ pub mod services;
 pub mod site;
 pub mod status;
 pub mod system;
-pub mod unavailable;
+pub mod unimplemented;
 pub mod variables;
 pub mod volumes;
 

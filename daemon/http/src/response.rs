@@ -69,7 +69,7 @@ fn min_index(path: &str) -> u64 {
 }
 
 /// A JSON response with the query metadata headers.
-pub fn for_read<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryMeta, body: &T) -> ApiResult {
+pub fn query_response<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryMeta, body: &T) -> ApiResult {
     let mut response = json(req, body)?;
     set_meta_headers(&mut response, meta);
     Ok(response)
@@ -92,14 +92,14 @@ pub(crate) fn set_meta_headers(response: &mut Response<Body>, meta: &QueryMeta) 
 }
 
 /// A JSON response to a write, with the write's index as a header.
-pub fn for_write<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+pub fn write_response<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut response = json(req, body)?;
     response.headers_mut().insert(INDEX_HEADER, HeaderValue::from(index.max(1)));
     Ok(response)
 }
 
-/// Like [`for_write`], with the query metadata fields that Nomad embeds in the body.
-pub fn for_write_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+/// Like [`write_response`], with the query metadata fields that Nomad embeds in the body.
+pub fn write_response_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), index.into());
@@ -107,18 +107,18 @@ pub fn for_write_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, 
         fields.insert("LastContact".into(), 0.into());
         fields.insert("NextToken".into(), "".into());
     }
-    for_write(req, index, &value)
+    write_response(req, index, &value)
 }
 
-/// Like [`for_write`], with the index also in the body.
-pub fn for_write_with_index<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
+/// Like [`write_response`], with the index also in the body.
+pub fn write_response_with_index<T: Serialize + ?Sized>(req: &ApiRequest, index: u64, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     value["Index"] = index.into();
-    for_write(req, index, &value)
+    write_response(req, index, &value)
 }
 
-/// Like [`for_read`], with the query metadata also in the body.
-pub fn for_read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryMeta, body: &T) -> ApiResult {
+/// Like [`query_response`], with the query metadata also in the body.
+pub fn query_response_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryMeta, body: &T) -> ApiResult {
     let mut value = serde_json::to_value(body).map_err(ApiError::internal)?;
     if let Some(fields) = value.as_object_mut() {
         fields.insert("Index".into(), meta.reported_index().into());
@@ -126,11 +126,11 @@ pub fn for_read_with_meta<T: Serialize + ?Sized>(req: &ApiRequest, meta: &QueryM
         fields.insert("LastContact".into(), meta.last_contact_nanos().into());
         fields.insert("NextToken".into(), "".into());
     }
-    for_read(req, meta, &value)
+    query_response(req, meta, &value)
 }
 
-/// Like [`for_read`], for JSON that is already serialized.
-pub fn for_read_bytes(meta: &QueryMeta, bytes: impl Into<Body>) -> ApiResult {
+/// Like [`query_response`], for JSON that is already serialized.
+pub fn query_response_from_body(meta: &QueryMeta, bytes: impl Into<Body>) -> ApiResult {
     let mut response = json_bytes(bytes);
     set_meta_headers(&mut response, meta);
     Ok(response)

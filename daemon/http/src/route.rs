@@ -104,12 +104,12 @@ pub(crate) fn served_by(raw_path: &str) -> ServedBy {
 /// Enforces the access rule of a request whose decoded path is `path`, and runs its handler.
 pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiResult {
     let (route, captures) = find(req.uri.path(), path).ok_or_else(ApiError::unknown_path)?;
-    let rule = match req.method {
+    let required_access = match req.method {
         Method::GET | Method::HEAD => route.read,
         Method::DELETE => route.delete,
         _ => route.write,
     };
-    let Some(guard) = authorize::enforce(app, &mut req, rule, captures[0]).await? else {
+    let Some(guard) = authorize::enforce(app, &mut req, required_access, captures[0]).await? else {
         return (route.handler)(app, req, captures).await;
     };
     let may_wait = (req.is_get() || route.served_by == ServedBy::ReadOnlyQuery) && req.parameter("index").is_some();
@@ -117,7 +117,7 @@ pub(crate) async fn handle(app: &App, path: &str, mut req: ApiRequest) -> ApiRes
     if may_wait {
         guard.recheck().await?;
     }
-    Ok(guard.protect(response))
+    Ok(guard.abort_on_revocation(response))
 }
 
 #[cfg(test)]

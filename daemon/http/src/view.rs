@@ -152,7 +152,7 @@ pub fn node_stub(node: &Node, with_resources: bool, with_os: bool) -> NodeListSt
 }
 
 /// A job in `/v1/jobs/statuses`, with summaries of its allocations and latest deployment.
-pub fn job_status(state: &State, job: &Job) -> Value {
+pub fn job_statuses_entry(state: &State, job: &Job) -> Value {
     let allocations: Vec<Value> = state
         .allocations_by_job(&job.namespace, &job.id)
         .map(|allocation| {

@@ -13,11 +13,11 @@ use dynamic::DynamicBlock;
 use nomadd_text::closest_match;
 use serde_json::Value as Json;
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::evaluate::{ALREADY_REPORTED, Evaluator, Scope};
 use crate::node::{Field, Node};
 use crate::rules;
-use crate::schema::{ArgumentType, BlockSchema, Cardinality, Content, Schema};
+use crate::schema::{ArgumentType, BlockSchema, BodyKind, Cardinality, Schema};
 use crate::source::{File, Span};
 use crate::tree::{Attribute, Block, Body, Item, Label};
 
@@ -26,7 +26,7 @@ const MAX_ERRORS: usize = 50;
 
 /// The syntax of the file, which determines what is tolerated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum DetectedSyntax {
     Hcl2,
     Hcl1,
     /// HCL2 in JSON.
@@ -36,8 +36,8 @@ pub(crate) enum Dialect {
 pub(crate) struct Decoder<'d, 'a> {
     pub evaluator: &'d Evaluator<'a>,
     pub file: &'d File<'d>,
-    pub dialect: Dialect,
-    pub diagnostics: Vec<RawDiagnostic>,
+    pub dialect: DetectedSyntax,
+    pub diagnostics: Vec<SpanDiagnostic>,
     pub warnings: Vec<String>,
 }
 
@@ -68,7 +68,7 @@ impl<'t> BlockInstance<'t> {
 type SeenItems = BTreeMap<(&'static str, Option<String>), Span>;
 
 impl Decoder<'_, '_> {
-    pub fn report(&mut self, diagnostic: RawDiagnostic) {
+    pub fn report(&mut self, diagnostic: SpanDiagnostic) {
         if diagnostic.summary != ALREADY_REPORTED && !self.is_at_error_limit() {
             self.diagnostics.push(diagnostic);
         }
@@ -91,7 +91,7 @@ impl Decoder<'_, '_> {
         for argument in schema.arguments.iter().filter(|argument| argument.required) {
             if !seen.contains_key(&(argument.hcl_name, None)) {
                 let detail = format!("The argument {:?} is required, but no definition was found.", argument.hcl_name);
-                self.report(RawDiagnostic::new(block.header_span, "Missing required argument", detail));
+                self.report(SpanDiagnostic::new(block.header_span, "Missing required argument", detail));
             }
         }
         node
@@ -107,11 +107,11 @@ impl Decoder<'_, '_> {
                 0 => format!("No labels are expected for {kind} blocks."),
                 _ => format!("Only {expected} labels ({names}) are expected for {kind} blocks."),
             };
-            self.report(RawDiagnostic::new(extra.span, format!("Extraneous label for {kind}"), detail));
+            self.report(SpanDiagnostic::new(extra.span, format!("Extraneous label for {kind}"), detail));
         } else if block.labels.len() < expected {
             let kind = block.kind;
             let detail = format!("All {kind} blocks must have {expected} labels ({names}).");
-            self.report(RawDiagnostic::new(block.brace_span, format!("Missing name for {kind}"), detail));
+            self.report(SpanDiagnostic::new(block.brace_span, format!("Missing name for {kind}"), detail));
         }
         for (api_name, label) in schema.labels.iter().zip(&block.labels) {
             node.set(api_name, Json::String(label.text.clone()));
@@ -158,13 +158,13 @@ impl Decoder<'_, '_> {
                 let name = &attribute.name;
                 self.warnings.push(format!("{}:{line}: {name} is no longer supported and was ignored", self.file.name));
                 // Such a key shows that the file was written for Nomad's HCL1 parser.
-                self.dialect = Dialect::Hcl1;
+                self.dialect = DetectedSyntax::Hcl1;
                 return;
             }
             return self.report_unknown_argument(schema, attribute);
         };
         if let Some(previous) = seen.get(&(argument.hcl_name, None)) {
-            if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl_name).is_none() {
+            if self.dialect == DetectedSyntax::Hcl1 && schema.block(argument.hcl_name).is_none() {
                 // In HCL1 the last definition wins.
             } else {
                 let diagnostic = self.duplicate_argument(argument.hcl_name, attribute.name_span, *previous);
@@ -183,12 +183,12 @@ impl Decoder<'_, '_> {
         }
     }
 
-    fn duplicate_argument(&self, name: &str, span: Span, previous: Span) -> RawDiagnostic {
+    fn duplicate_argument(&self, name: &str, span: Span, previous: Span) -> SpanDiagnostic {
         let detail = format!(
             "{name} may not be defined more than once. Another definition is defined at {}.",
             self.file.format_span(previous)
         );
-        RawDiagnostic::new(span, format!("Duplicate {name} block"), detail)
+        SpanDiagnostic::new(span, format!("Duplicate {name} block"), detail)
     }
 
     fn report_unknown_argument(&mut self, schema: &Schema, attribute: &Attribute) {
@@ -202,7 +202,7 @@ impl Decoder<'_, '_> {
         } else if let Some(suggestion) = closest_match(name, schema.blocks.iter().map(|block| block.hcl_name)) {
             detail.push_str(&format!(" Did you mean to define a block of type {suggestion:?}?"));
         }
-        self.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
+        self.report(SpanDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
     }
 
     pub fn report_unknown_block(&mut self, schema: &Schema, kind: &str, span: Span) {
@@ -214,7 +214,7 @@ impl Decoder<'_, '_> {
         } else if let Some(suggestion) = closest_match(kind, schema.blocks.iter().map(|block| block.hcl_name)) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
-        self.report(RawDiagnostic::new(span, "Unsupported block type", detail));
+        self.report(SpanDiagnostic::new(span, "Unsupported block type", detail));
     }
 
     /// Decodes a nested block.
@@ -229,7 +229,7 @@ impl Decoder<'_, '_> {
         let Some(nested) = schema.block(block.kind) else {
             let argument = schema
                 .argument(block.kind)
-                .filter(|argument| self.dialect == Dialect::Hcl1 && argument.kind == ArgumentType::TextMap);
+                .filter(|argument| self.dialect == DetectedSyntax::Hcl1 && argument.kind == ArgumentType::TextMap);
             return match argument {
                 Some(argument) => {
                     let map = self.decode_text_map(block.body, scope);
@@ -249,7 +249,7 @@ impl Decoder<'_, '_> {
             seen.insert((nested.hcl_name, label), block.header_span);
         }
         let field = match nested.content {
-            Content::Schema(schema) => {
+            BodyKind::Schema(schema) => {
                 let mut child = self.decode_block(schema, block, scope);
                 if let Err(diagnostic) = rules::apply_block_rules(nested, block, &mut child) {
                     self.report(diagnostic);
@@ -263,32 +263,32 @@ impl Decoder<'_, '_> {
                     }
                 }
             }
-            Content::TextMap => Field::Value(Json::Object(self.decode_text_map(block.body, scope))),
-            Content::ListMap => Field::Value(Json::Object(self.decode_list_map(block.body, scope))),
-            Content::Schemaless => Field::Value(Json::Object(self.decode_schemaless(block.body, scope))),
+            BodyKind::TextMap => Field::Value(Json::Object(self.decode_text_map(block.body, scope))),
+            BodyKind::ListMap => Field::Value(Json::Object(self.decode_list_map(block.body, scope))),
+            BodyKind::Schemaless => Field::Value(Json::Object(self.decode_schemaless(block.body, scope))),
         };
-        if !matches!(nested.content, Content::Schema(_))
+        if !matches!(nested.content, BodyKind::Schema(_))
             && let Some(extra) = block.labels.first()
         {
             let detail = format!("No labels are expected for {} blocks.", nested.hcl_name);
-            self.report(RawDiagnostic::new(extra.span, format!("Extraneous label for {}", nested.hcl_name), detail));
+            self.report(SpanDiagnostic::new(extra.span, format!("Extraneous label for {}", nested.hcl_name), detail));
         }
         node.append(nested.api_name, field);
     }
 
-    fn duplicate_block(&self, nested: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> RawDiagnostic {
+    fn duplicate_block(&self, nested: &BlockSchema, block: &BlockInstance<'_>, previous: Span) -> SpanDiagnostic {
         let location = self.file.format_span(previous);
         let name = nested.hcl_name;
         if let (Cardinality::OnePerLabel | Cardinality::Keyed, Some(label)) = (nested.cardinality, block.labels.first())
         {
             let detail = format!("Only one {name} {} block is allowed. Another was defined at {location}.", label.text);
-            return RawDiagnostic::new(block.header_span, format!("Duplicate {name} {:?} block", label.text), detail);
+            return SpanDiagnostic::new(block.header_span, format!("Duplicate {name} {:?} block", label.text), detail);
         }
-        if !matches!(nested.content, Content::Schema(_)) {
+        if !matches!(nested.content, BodyKind::Schema(_)) {
             return self.duplicate_argument(name, block.header_span, previous);
         }
         let detail = format!("Only one {name} block is allowed. Another was defined at {location}.");
-        RawDiagnostic::new(block.header_span, format!("Duplicate {name} block"), detail)
+        SpanDiagnostic::new(block.header_span, format!("Duplicate {name} block"), detail)
     }
 
     /// Expands a dynamic block.

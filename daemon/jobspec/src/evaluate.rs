@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use nomadd_model::value::Time;
 
-use crate::Files;
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::FileAccess;
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::functions;
 use crate::source::Span;
-use crate::tree::{Access, Expression, Kind};
-use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
+use crate::tree::{Expression, ExpressionKind, Traversal};
+use crate::value::{MAX_DEPTH, MAX_VALUE_BYTES, Value};
 
 /// The evaluation budget: the total size of the values that one file may compute.
 const MAX_ALLOCATED_BYTES: u64 = 192 << 20;
@@ -79,7 +79,7 @@ pub(crate) enum UnknownNamePolicy {
 
 /// The external inputs of functions, and the evaluation budget.
 pub(crate) struct FunctionContext<'a> {
-    pub files: Option<&'a dyn Files>,
+    pub files: Option<&'a dyn FileAccess>,
     pub now: Time,
     pub seed: u64,
     used_bytes: Cell<u64>,
@@ -99,7 +99,7 @@ impl FunctionContext<'_> {
     }
 
     /// Returns a deterministic counter that differs for each call.
-    pub fn next_count(&self) -> u64 {
+    pub fn next_random_counter(&self) -> u64 {
         let count = self.counter.get();
         self.counter.set(count + 1);
         count
@@ -113,7 +113,7 @@ pub(crate) struct Evaluator<'a> {
     pub variables: RefCell<Option<Value>>,
     pub locals: RefCell<Option<BTreeMap<String, Local<'a>>>>,
     /// Errors inside of `locals` blocks, reported once.
-    pub local_diagnostics: RefCell<Vec<RawDiagnostic>>,
+    pub locals_block_diagnostics: RefCell<Vec<SpanDiagnostic>>,
     depth: Cell<u32>,
 }
 
@@ -121,13 +121,13 @@ pub(crate) struct Evaluator<'a> {
 pub(crate) const ALREADY_REPORTED: &str = "";
 
 impl<'a> Evaluator<'a> {
-    pub fn new(files: Option<&'a dyn Files>, now: Time, seed: u64) -> Self {
+    pub fn new(files: Option<&'a dyn FileAccess>, now: Time, seed: u64) -> Self {
         Self {
             context: FunctionContext { files, now, seed, used_bytes: Cell::new(0), counter: Cell::new(0) },
             unknown_names: Cell::new(UnknownNamePolicy::KeepAsText),
             variables: RefCell::new(None),
             locals: RefCell::new(None),
-            local_diagnostics: RefCell::new(Vec::new()),
+            locals_block_diagnostics: RefCell::new(Vec::new()),
             depth: Cell::new(0),
         }
     }
@@ -135,14 +135,14 @@ impl<'a> Evaluator<'a> {
     pub fn charge_budget(&self, span: Span, bytes: u64) -> ParseResult<()> {
         self.context
             .charge_budget(bytes)
-            .map_err(|detail| RawDiagnostic::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
+            .map_err(|detail| SpanDiagnostic::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
     }
 
     /// Charges a value to the budget, and rejects it if it is too large or too deep.
     fn check_limits(&self, span: Span, value: Value) -> ParseResult<Value> {
-        if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
-            let detail = format!("A value may take {} MiB and be nested {MAX_DEPTH} deep.", SIZE_LIMIT >> 20);
-            return Err(RawDiagnostic::new(span, "Value too large", detail));
+        if value.size() > MAX_VALUE_BYTES || value.depth() > MAX_DEPTH {
+            let detail = format!("A value may take {} MiB and be nested {MAX_DEPTH} deep.", MAX_VALUE_BYTES >> 20);
+            return Err(SpanDiagnostic::new(span, "Value too large", detail));
         }
         self.charge_budget(span, value.size())?;
         Ok(value)
@@ -151,7 +151,7 @@ impl<'a> Evaluator<'a> {
     pub fn evaluate(&self, expression: &Expression, scope: &Scope<'_>) -> ParseResult<Value> {
         let depth = self.depth.get();
         if depth >= MAX_RECURSION {
-            return Err(RawDiagnostic::new(
+            return Err(SpanDiagnostic::new(
                 expression.span,
                 "Nesting too deep",
                 "Expressions that refer to each other are nested too deep here.",
@@ -167,26 +167,26 @@ impl<'a> Evaluator<'a> {
     fn evaluate_kind(&self, expression: &Expression, scope: &Scope<'_>) -> ParseResult<Value> {
         let span = expression.span;
         match &expression.kind {
-            Kind::Null => Ok(Value::Null),
-            Kind::Bool(bool) => Ok(Value::Bool(*bool)),
-            Kind::Number(number) => {
+            ExpressionKind::Null => Ok(Value::Null),
+            ExpressionKind::Bool(bool) => Ok(Value::Bool(*bool)),
+            ExpressionKind::Number(number) => {
                 self.charge_budget(span, 48)?;
                 Ok(Value::Number(number.clone()))
             }
-            Kind::Text(text) => {
+            ExpressionKind::Text(text) => {
                 self.charge_budget(span, 24)?;
                 Ok(Value::Text(Arc::clone(text)))
             }
-            Kind::Template(parts) => {
+            ExpressionKind::Template(parts) => {
                 let mut text = String::new();
                 self.render_template(parts, scope, span, &mut text)?;
                 self.check_limits(span, Value::text(text))
             }
-            Kind::List(items) => {
+            ExpressionKind::List(items) => {
                 let items = items.iter().map(|item| self.evaluate(item, scope)).collect::<ParseResult<_>>()?;
                 self.check_limits(span, Value::tuple(items))
             }
-            Kind::Object(items) => {
+            ExpressionKind::Object(items) => {
                 let mut object = BTreeMap::new();
                 for (key, value) in items {
                     let key = self.evaluate_key(key, scope)?;
@@ -194,20 +194,20 @@ impl<'a> Evaluator<'a> {
                 }
                 self.check_limits(span, Value::object(object))
             }
-            Kind::Reference(reference) => self.evaluate_reference(reference, span, scope),
-            Kind::Access(access) => {
-                let Access { base, steps } = &**access;
+            ExpressionKind::Reference(reference) => self.evaluate_reference(reference, span, scope),
+            ExpressionKind::Traversal(access) => {
+                let Traversal { base, steps } = &**access;
                 let value = self.evaluate(base, scope)?;
                 self.apply_steps(value, steps, scope)
             }
-            Kind::Call(call) => {
+            ExpressionKind::Call(call) => {
                 let value = functions::call(self, call, span, scope)?;
                 self.check_limits(span, value)
             }
-            Kind::Unary(operator, operand) => self.evaluate_unary(*operator, operand, span, scope),
-            Kind::Binary(operator, sides) => self.evaluate_binary(*operator, &sides.0, &sides.1, span, scope),
-            Kind::Conditional(parts) => self.evaluate_conditional(&parts.0, &parts.1, &parts.2, scope),
-            Kind::For(for_expr) => {
+            ExpressionKind::Unary(operator, operand) => self.evaluate_unary(*operator, operand, span, scope),
+            ExpressionKind::Binary(operator, sides) => self.evaluate_binary(*operator, &sides.0, &sides.1, span, scope),
+            ExpressionKind::Conditional(parts) => self.evaluate_conditional(&parts.0, &parts.1, &parts.2, scope),
+            ExpressionKind::For(for_expr) => {
                 let value = self.evaluate_for(for_expr, scope)?;
                 self.check_limits(span, value)
             }
@@ -216,9 +216,9 @@ impl<'a> Evaluator<'a> {
 
     fn evaluate_key(&self, key: &Expression, scope: &Scope<'_>) -> ParseResult<Arc<str>> {
         match self.evaluate(key, scope)? {
-            Value::Null => Err(RawDiagnostic::new(key.span, "Null value as key", "A key cannot be null.")),
+            Value::Null => Err(SpanDiagnostic::new(key.span, "Null value as key", "A key cannot be null.")),
             value => value.to_text().ok_or_else(|| {
-                RawDiagnostic::new(
+                SpanDiagnostic::new(
                     key.span,
                     "Incorrect key type",
                     format!("A key is a string, but this is a {}.", value.type_name()),

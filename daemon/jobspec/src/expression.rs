@@ -20,16 +20,16 @@ pub fn parse_value(source: Source<'_>) -> Result<Json, Errors> {
         hcl2::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));
     value
         .map(|value| value.to_json())
-        .map_err(|diagnostic| Diagnostic::from_raw(&File::new(source.name, text), diagnostic).into())
+        .map_err(|diagnostic| Diagnostic::from_span_diagnostic(&File::new(source.name, text), diagnostic).into())
 }
 
 /// Reads a file of lines `name = value`, in HCL or JSON.
 pub fn parse_variable_file(source: Source<'_>) -> Result<BTreeMap<String, Json>, Errors> {
-    let text = &*nomadd_text::normalize(source.text);
+    let text = &*nomadd_text::normalize_bom_and_newlines(source.text);
     let values = read_variable_file(text, &Evaluator::new(None, Time(0), 0));
     let file = File::new(source.name, text);
     let values = values.map_err(|diagnostics| {
-        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_raw(&file, diagnostic)).collect())
+        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_span_diagnostic(&file, diagnostic)).collect())
     })?;
     Ok(values.into_iter().map(|(name, _, value)| (name, value.to_json())).collect())
 }

@@ -21,7 +21,7 @@ pub(crate) use encoding::to_json_string;
 
 use nomadd_text::closest_match;
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::evaluate::{Evaluator, FunctionContext, Scope};
 use crate::number::Number;
 use crate::source::Span;
@@ -162,7 +162,7 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
         if let Some(suggestion) = closest_match(&call.name, names()) {
             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
         }
-        return Err(RawDiagnostic::new(call.name_span, "Call to unknown function", detail));
+        return Err(SpanDiagnostic::new(call.name_span, "Call to unknown function", detail));
     };
     let mut values =
         call.arguments.iter().map(|argument| evaluator.evaluate(argument, scope)).collect::<ParseResult<Vec<_>>>()?;
@@ -171,7 +171,7 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     {
         let argument_span = call.arguments.last().map_or(span, |argument| argument.span);
         let Some(list) = last.as_list() else {
-            return Err(RawDiagnostic::new(
+            return Err(SpanDiagnostic::new(
                 argument_span,
                 "Invalid expanding argument value",
                 "The argument before ... must be a list or a set.",
@@ -187,13 +187,13 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
             let name = parameter_name(function, index);
             let argument_span =
                 call.arguments.get(index).or(call.arguments.last()).map_or(span, |argument| argument.span);
-            RawDiagnostic::new(
+            SpanDiagnostic::new(
                 argument_span,
                 "Invalid function argument",
                 format!("Invalid value for {name:?} parameter: {message}."),
             )
         }
-        FunctionError::Call(message) => RawDiagnostic::new(
+        FunctionError::Call(message) => SpanDiagnostic::new(
             call.name_span,
             "Error in function call",
             format!("Call to function {:?} failed: {message}.", call.name),
@@ -216,25 +216,25 @@ fn check_argument_count(function: &Function, call: &Call, actual: usize, span: S
             "Function {:?} expects {qualifier}{required} argument(s). Missing value for {missing:?}.",
             call.name
         );
-        return Err(RawDiagnostic::new(span, "Not enough function arguments", detail));
+        return Err(SpanDiagnostic::new(span, "Not enough function arguments", detail));
     }
     if actual > function.parameters.len() && !variadic {
         let detail = format!("Function {:?} expects only {} argument(s).", call.name, function.parameters.len());
         let argument_span = call.arguments.get(function.parameters.len()).map_or(span, |argument| argument.span);
-        return Err(RawDiagnostic::new(argument_span, "Too many function arguments", detail));
+        return Err(SpanDiagnostic::new(argument_span, "Too many function arguments", detail));
     }
     Ok(())
 }
 
 fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     let try_evaluate = |argument| {
-        let diagnostic_count = evaluator.local_diagnostics.borrow().len();
+        let diagnostic_count = evaluator.locals_block_diagnostics.borrow().len();
         let result = evaluator.evaluate(argument, scope);
-        evaluator.discard_local_diagnostics(diagnostic_count);
+        evaluator.discard_locals_block_diagnostics(diagnostic_count);
         result.or_else(|diagnostic| evaluator.charge_budget(span, SUPPRESSED_ERROR_COST).and(Err(diagnostic)))
     };
     let fail = |detail: &str| {
-        Err(RawDiagnostic::new(
+        Err(SpanDiagnostic::new(
             span,
             "Error in function call",
             format!("Call to function {:?} failed: {detail}.", call.name),
@@ -263,7 +263,7 @@ fn call_lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'
                     target_type.describe(),
                     mismatch.message()
                 );
-                RawDiagnostic::new(argument.span, "Invalid function argument", detail)
+                SpanDiagnostic::new(argument.span, "Invalid function argument", detail)
             })
         }
         ("can", _) => fail("exactly one argument is required"),

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::number::Number;
 use crate::source::Span;
 use crate::value::Value;
@@ -78,15 +78,15 @@ impl Parser<'_> {
         self.bytes.get(self.pos).copied().unwrap_or(0)
     }
 
-    fn error(&self, detail: &str) -> RawDiagnostic {
+    fn error(&self, detail: &str) -> SpanDiagnostic {
         let next = self.source.get(self.pos..).and_then(|rest| rest.chars().next());
         let summary = if next.is_some() { "Invalid JSON" } else { "Unexpected end of JSON" };
-        RawDiagnostic::new(Span::new(self.pos, self.pos + next.map_or(0, char::len_utf8)), summary, detail)
+        SpanDiagnostic::new(Span::new(self.pos, self.pos + next.map_or(0, char::len_utf8)), summary, detail)
     }
 
     fn parse_node(&mut self, depth: usize) -> ParseResult<Node> {
         if depth > MAX_DEPTH {
-            return Err(RawDiagnostic::new(
+            return Err(SpanDiagnostic::new(
                 Span::new(self.pos, self.pos + 1),
                 "Nesting too deep",
                 format!("JSON may be nested {MAX_DEPTH} deep."),
@@ -184,7 +184,7 @@ impl Parser<'_> {
         }
         let number = self.source.get(start..self.pos).and_then(Number::parse);
         number.map(NodeKind::Number).ok_or_else(|| {
-            RawDiagnostic::new(
+            SpanDiagnostic::new(
                 Span::new(start, self.pos),
                 "Invalid JSON",
                 "This is not a number, or one of too many digits.",
@@ -212,7 +212,7 @@ impl Parser<'_> {
                     out.push(self.parse_escape()?);
                 }
                 _ if self.pos >= self.bytes.len() => {
-                    return Err(RawDiagnostic::new(
+                    return Err(SpanDiagnostic::new(
                         Span::new(start, start + 1),
                         "Unexpected end of JSON",
                         "This string is not closed by a double quote.",

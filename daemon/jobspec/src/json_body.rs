@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::diagnostic::ParseResult;
 use crate::hcl2;
 use crate::json::{Member, Node, NodeKind, parse};
-use crate::schema::{BlockSchema, Content, FILE, Schema};
+use crate::schema::{BlockSchema, BodyKind, JOB_FILE, Schema};
 use crate::source::Span;
-use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
+use crate::tree::{Attribute, Block, Body, Expression, ExpressionKind, Item, Label};
 
 /// Whether a text is JSON: its first character is a brace.
 pub(crate) fn is_json(source: &str) -> bool {
@@ -18,15 +18,15 @@ pub(crate) fn is_json(source: &str) -> bool {
 /// Parses a job file.
 pub(crate) fn parse_body(source: &str) -> ParseResult<Body> {
     let node = parse(source)?;
-    convert_body(&node, Content::Schema(&FILE))
+    convert_body(&node, BodyKind::Schema(&JOB_FILE))
 }
 
 /// Parses a variable file, in which each member is a variable.
 pub(crate) fn parse_attributes(source: &str) -> ParseResult<Body> {
-    convert_body(&parse(source)?, Content::Schemaless)
+    convert_body(&parse(source)?, BodyKind::Schemaless)
 }
 
-fn convert_body(node: &Node, content: Content) -> ParseResult<Body> {
+fn convert_body(node: &Node, content: BodyKind) -> ParseResult<Body> {
     let mut items = Vec::new();
     match &node.kind {
         NodeKind::Object(members) => {
@@ -44,8 +44,8 @@ fn convert_body(node: &Node, content: Content) -> ParseResult<Body> {
     Ok(Body { items })
 }
 
-fn convert_member(member: &Member, content: Content, items: &mut Vec<Item>) -> ParseResult<()> {
-    let Content::Schema(schema) = content else { return convert_attribute(member, items) };
+fn convert_member(member: &Member, content: BodyKind, items: &mut Vec<Item>) -> ParseResult<()> {
+    let BodyKind::Schema(schema) = content else { return convert_attribute(member, items) };
     let is_structured = matches!(member.node.kind, NodeKind::Object(_) | NodeKind::Array(_));
     match schema.block(&member.name) {
         _ if member.name == "//" => Ok(()),
@@ -71,7 +71,7 @@ fn convert_member(member: &Member, content: Content, items: &mut Vec<Item>) -> P
 fn convert_blocks(
     kind: &str,
     kind_span: Span,
-    content: Content,
+    content: BodyKind,
     label_count: usize,
     node: &Node,
     labels: &mut Vec<Label>,
@@ -109,7 +109,8 @@ fn convert_dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> Parse
     match &node.kind {
         NodeKind::Array(nodes) => nodes.iter().try_for_each(|node| convert_dynamic(schema, node, items)),
         NodeKind::Object(members) => members.iter().try_for_each(|member| {
-            let content = schema.block(&member.name).map_or(Content::Schemaless, |nested: &BlockSchema| nested.content);
+            let content =
+                schema.block(&member.name).map_or(BodyKind::Schemaless, |nested: &BlockSchema| nested.content);
             convert_dynamic_blocks(member, content, &member.node, items)
         }),
         _ => Ok(()),
@@ -118,7 +119,7 @@ fn convert_dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> Parse
 
 fn convert_dynamic_blocks(
     kind_member: &Member,
-    content: Content,
+    content: BodyKind,
     node: &Node,
     items: &mut Vec<Item>,
 ) -> ParseResult<()> {
@@ -159,21 +160,23 @@ fn convert_attribute(member: &Member, items: &mut Vec<Item>) -> ParseResult<()> 
 /// Converts JSON to an expression, parsing strings as templates.
 fn convert_expression(node: &Node) -> ParseResult<Expression> {
     let kind = match &node.kind {
-        NodeKind::Null => Kind::Null,
-        NodeKind::Bool(bool) => Kind::Bool(*bool),
-        NodeKind::Number(number) => Kind::Number(number.clone()),
+        NodeKind::Null => ExpressionKind::Null,
+        NodeKind::Bool(bool) => ExpressionKind::Bool(*bool),
+        NodeKind::Number(number) => ExpressionKind::Number(number.clone()),
         NodeKind::Text(text) => return hcl2::parse_template(text, node.span),
-        NodeKind::Array(nodes) => Kind::List(nodes.iter().map(convert_expression).collect::<ParseResult<_>>()?),
+        NodeKind::Array(nodes) => {
+            ExpressionKind::List(nodes.iter().map(convert_expression).collect::<ParseResult<_>>()?)
+        }
         NodeKind::Object(members) => {
             let items = members.iter().map(|member| {
                 let key = if member.name.contains("${") || member.name.contains("%{") {
                     hcl2::parse_template(&member.name, member.name_span)?
                 } else {
-                    Expression { span: member.name_span, kind: Kind::Text(Arc::from(member.name.as_str())) }
+                    Expression { span: member.name_span, kind: ExpressionKind::Text(Arc::from(member.name.as_str())) }
                 };
                 Ok((key, convert_expression(&member.node)?))
             });
-            Kind::Object(items.collect::<ParseResult<_>>()?)
+            ExpressionKind::Object(items.collect::<ParseResult<_>>()?)
         }
     };
     Ok(Expression { span: node.span, kind })

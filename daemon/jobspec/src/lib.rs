@@ -32,7 +32,7 @@ use nomadd_model::value::Time;
 use serde_json::Value as Json;
 
 use decode::{BlockInstance, Decoder};
-use diagnostic::RawDiagnostic;
+use diagnostic::SpanDiagnostic;
 pub use diagnostic::{Diagnostic, Errors};
 use evaluate::{Evaluator, Scope};
 pub use functions::names as function_names;
@@ -42,13 +42,13 @@ use source::{File, Span};
 use tree::{Body, Item};
 
 /// The maximum size of a job file, in bytes.
-pub const SIZE_LIMIT: usize = 8 << 20;
+pub const MAX_FILE_BYTES: usize = 8 << 20;
 
 /// The number of user-defined names that are compared with a misspelt one. It bounds the cost of an error in a loop.
 const MAX_SUGGESTION_CANDIDATES: usize = 200;
 
 /// The maximum size of a value, and therefore of a file read by `file()`, in bytes.
-pub use value::SIZE_LIMIT as VALUE_LIMIT;
+pub use value::MAX_VALUE_BYTES;
 
 /// A file's text and its name in errors.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +92,7 @@ pub enum FileError {
 }
 
 /// File access for `file`, `fileset` and related functions. The implementation chooses the base of relative paths.
-pub trait Files {
+pub trait FileAccess {
     /// Returns the contents of a file.
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError>;
     /// Returns whether `path` is a regular file.
@@ -113,7 +113,7 @@ pub struct Options<'a> {
     pub rejects_undeclared_variables: bool,
     pub dialect: Dialect,
     /// File access. With `None`, file functions fail.
-    pub files: Option<&'a dyn Files>,
+    pub files: Option<&'a dyn FileAccess>,
     /// The current time, which is mixed with the seed for `uuidv4`.
     pub now: Time,
     pub seed: u64,
@@ -136,15 +136,15 @@ pub struct ParsedJob {
 
 /// Parses a job file. Errors are in source order.
 pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<ParsedJob, Errors> {
-    if source.text.len() > SIZE_LIMIT {
-        let detail = format!("The file has {} bytes; the limit is {SIZE_LIMIT}.", source.text.len());
+    if source.text.len() > MAX_FILE_BYTES {
+        let detail = format!("The file has {} bytes; the limit is {MAX_FILE_BYTES}.", source.text.len());
         return Err(Diagnostic::without_position(source.name, "File too large", detail).into());
     }
-    let text = &*nomadd_text::normalize(source.text);
+    let text = &*nomadd_text::normalize_bom_and_newlines(source.text);
     let file = File::new(source.name, text);
-    let to_errors = |diagnostic| Errors::from(Diagnostic::from_raw(&file, diagnostic));
+    let to_errors = |diagnostic| Errors::from(Diagnostic::from_span_diagnostic(&file, diagnostic));
     if options.dialect == Dialect::Hcl1 {
-        return evaluate(&hcl1::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Hcl1, options);
+        return evaluate(&hcl1::parse_body(text).map_err(to_errors)?, &file, decode::DetectedSyntax::Hcl1, options);
     }
     if json_body::is_json(text) {
         if is_api_json(text) {
@@ -152,11 +152,16 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<ParsedJob, Err
                 "This is a job in the JSON format of the API, not a job file; use -json, or send it to /v1/jobs.";
             return Err(Diagnostic::without_position(source.name, "Missing job block", detail.to_owned()).into());
         }
-        return evaluate(&json_body::parse_body(text).map_err(to_errors)?, &file, decode::Dialect::Json, options);
+        return evaluate(
+            &json_body::parse_body(text).map_err(to_errors)?,
+            &file,
+            decode::DetectedSyntax::Json,
+            options,
+        );
     }
     let diagnostic = match hcl2::parse_body(text) {
         Ok(body) => {
-            let mut parsed = evaluate(&body, &file, decode::Dialect::Hcl2, options)?;
+            let mut parsed = evaluate(&body, &file, decode::DetectedSyntax::Hcl2, options)?;
             let warning = line_endings::check_file(&file).or_else(|| line_endings::check_scripts(&parsed.job, &file));
             parsed.warnings.extend(warning);
             return Ok(parsed);
@@ -167,7 +172,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<ParsedJob, Err
     let may_be_hcl1 = !hcl2::HCL2_ONLY_ERRORS.contains(&&*diagnostic.summary);
     let mut errors = to_errors(diagnostic);
     let hcl1_body = hcl1::parse_body(text).ok().filter(|body| may_be_hcl1 && hcl1::has_no_hcl2_features(body));
-    let mut parsed = match hcl1_body.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
+    let mut parsed = match hcl1_body.map(|body| evaluate(&body, &file, decode::DetectedSyntax::Hcl1, options)) {
         Some(Ok(parsed)) => parsed,
         Some(Err(hcl1_errors)) => {
             if let (Some(error), Some(hcl1_error)) =
@@ -198,7 +203,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<ParsedJob, Err
 fn evaluate(
     body: &Body,
     file: &File<'_>,
-    dialect: decode::Dialect,
+    dialect: decode::DetectedSyntax,
     options: &Options<'_>,
 ) -> Result<ParsedJob, Errors> {
     let evaluator = Evaluator::new(options.files, options.now, options.seed);
@@ -207,19 +212,19 @@ fn evaluate(
     let job = decode_job(body, &mut decoder);
     let Decoder { mut diagnostics, warnings: decoder_warnings, dialect, .. } = decoder;
     warnings.extend(decoder_warnings);
-    diagnostics.append(&mut evaluator.local_diagnostics.borrow_mut());
+    diagnostics.append(&mut evaluator.locals_block_diagnostics.borrow_mut());
     if diagnostics.is_empty() {
         // Unused locals are evaluated too, but only if the job has no errors that theirs could hide.
         let names: Vec<String> = evaluator.locals.borrow().iter().flat_map(|locals| locals.keys().cloned()).collect();
         for name in names {
             let _ = evaluator.local_value(&name, Span::default());
         }
-        diagnostics.append(&mut evaluator.local_diagnostics.borrow_mut());
+        diagnostics.append(&mut evaluator.locals_block_diagnostics.borrow_mut());
     }
     diagnostics.sort_by_key(|diagnostic| diagnostic.span);
     diagnostics.dedup_by(|a, b| a.span == b.span && a.summary == b.summary && a.detail == b.detail);
-    let to_errors = |diagnostics: Vec<RawDiagnostic>| {
-        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_raw(file, diagnostic)).collect())
+    let to_errors = |diagnostics: Vec<SpanDiagnostic>| {
+        Errors(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_span_diagnostic(file, diagnostic)).collect())
     };
     let mut job = match job {
         Ok(job) if diagnostics.is_empty() => job,
@@ -231,13 +236,13 @@ fn evaluate(
     let mut block_positions = BTreeMap::new();
     let json = job.into_json(file, "", &mut block_positions);
     let job: Job = serde_json::from_value(json).map_err(|error| {
-        Errors::from(Diagnostic::from_raw(
+        Errors::from(Diagnostic::from_span_diagnostic(
             file,
-            RawDiagnostic::new(span, "Unsuitable value", format!("This job cannot be read: {error}.")),
+            SpanDiagnostic::new(span, "Unsuitable value", format!("This job cannot be read: {error}.")),
         ))
     })?;
     let variables = values.iter().map(|(name, value)| (name.clone(), value.to_json())).collect();
-    let dialect = if dialect == decode::Dialect::Hcl1 { Dialect::Hcl1 } else { Dialect::Auto };
+    let dialect = if dialect == decode::DetectedSyntax::Hcl1 { Dialect::Hcl1 } else { Dialect::Auto };
     Ok(ParsedJob { job, warnings, variables, block_positions, dialect })
 }
 
@@ -249,15 +254,15 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
         match item {
             Item::Block(block) => match block.kind.as_str() {
                 "job" => jobs.push(block),
-                "variable" | "variables" | "locals" if dialect != decode::Dialect::Hcl1 => {}
-                kind => decoder.report_unknown_block(&schema::FILE, kind, block.kind_span),
+                "variable" | "variables" | "locals" if dialect != decode::DetectedSyntax::Hcl1 => {}
+                kind => decoder.report_unknown_block(&schema::JOB_FILE, kind, block.kind_span),
             },
             Item::Attribute(attribute) => {
                 let detail = format!(
                     "An argument named {:?} is not expected here: the top level has blocks of type job, variable, variables and locals.",
                     attribute.name
                 );
-                decoder.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
+                decoder.report(SpanDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
             }
         }
     }
@@ -272,9 +277,9 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
             "Only one job block is allowed. Another was defined at {}.",
             decoder.file.format_span(block.header_span())
         );
-        decoder.report(RawDiagnostic::new(duplicate.header_span(), "Duplicate job block", detail));
+        decoder.report(SpanDiagnostic::new(duplicate.header_span(), "Duplicate job block", detail));
     }
-    let Some(schema::Content::Schema(schema)) = schema::FILE.block("job").map(|inner| inner.content) else {
+    let Some(schema::BodyKind::Schema(schema)) = schema::JOB_FILE.block("job").map(|inner| inner.content) else {
         return Ok(Node::new(block.header_span()));
     };
     let mut job = decoder.decode_block(schema, &BlockInstance::from_block(block), &Scope::root(&[]));
@@ -298,8 +303,8 @@ pub enum JsonJobError {
         /// The character and its replacement.
         hint: String,
     },
-    /// More than `SIZE_LIMIT` bytes.
-    #[error("the JSON has {0} bytes, more than {SIZE_LIMIT}")]
+    /// More than `MAX_FILE_BYTES` bytes.
+    #[error("the JSON has {0} bytes, more than {MAX_FILE_BYTES}")]
     TooLarge(usize),
     /// The JSON is not an object.
     #[error("a JSON object with the fields of a job is expected")]
@@ -314,10 +319,10 @@ pub fn is_api_json(text: &str) -> bool {
 
 /// Reads a job in the API's JSON, bare or as `{"Job": …}`.
 pub fn parse_json_job(text: &str) -> Result<Job, JsonJobError> {
-    if text.len() > SIZE_LIMIT {
+    if text.len() > MAX_FILE_BYTES {
         return Err(JsonJobError::TooLarge(text.len()));
     }
-    let text = &*nomadd_text::normalize(text);
+    let text = &*nomadd_text::normalize_bom_and_newlines(text);
     let json =
         serde_json::from_str(text).map_err(|error| match json::parse(text).map_err(|e| e.suggestion.clone()) {
             Err(Some(hint)) => JsonJobError::Lookalike { error, hint },

@@ -3,7 +3,7 @@
 //! Validation sees only the job, so it identifies an error by group, task and key. These are looked up in the
 //! unevaluated syntax tree.
 
-use crate::diagnostic::{Diagnostic, Errors, RawDiagnostic};
+use crate::diagnostic::{Diagnostic, Errors, SpanDiagnostic};
 use crate::source::{File, Span};
 use crate::tree::{Block, Body, Item};
 use crate::{Source, hcl1, hcl2, json_body};
@@ -22,7 +22,7 @@ pub struct TaskError<'a> {
 /// Returns the errors as diagnostics in a file that `parse` has accepted. A missing or ambiguous key gets the position
 /// of its enclosing block. An error whose task cannot be identified is omitted.
 pub fn locate_task_errors(source: Source<'_>, errors: &[TaskError<'_>]) -> Errors {
-    let text = &*nomadd_text::normalize(source.text);
+    let text = &*nomadd_text::normalize_bom_and_newlines(source.text);
     let body = match json_body::is_json(text) {
         true => json_body::parse_body(text),
         // Both syntaxes give names the same positions.
@@ -32,7 +32,7 @@ pub fn locate_task_errors(source: Source<'_>, errors: &[TaskError<'_>]) -> Error
     let file = File::new(source.name, text);
     let diagnostics = errors.iter().filter_map(|error| {
         let span = find_span(&body, error)?;
-        Some(Diagnostic::from_raw(&file, RawDiagnostic::new(span, "Invalid task", error.message)))
+        Some(Diagnostic::from_span_diagnostic(&file, SpanDiagnostic::new(span, "Invalid task", error.message)))
     });
     Errors(diagnostics.collect())
 }

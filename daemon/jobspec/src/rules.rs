@@ -4,8 +4,8 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::decode::{BlockInstance, Dialect};
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::decode::{BlockInstance, DetectedSyntax};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::evaluate::Evaluator;
 use crate::node::{Field, Node};
 use crate::schema::BlockSchema;
@@ -82,11 +82,11 @@ fn check_group_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResul
             "Invalid policy type, expected \"horizontal\" but found {:?}",
             node.text("Type").unwrap_or_default()
         );
-        return Err(RawDiagnostic::new(block.header_span, "Invalid scaling policy type", detail));
+        return Err(SpanDiagnostic::new(block.header_span, "Invalid scaling policy type", detail));
     }
     if !node.has("Max") {
         let detail = "The argument \"max\" is required, but no definition was found.";
-        return Err(RawDiagnostic::new(block.header_span, "Missing required argument", detail));
+        return Err(SpanDiagnostic::new(block.header_span, "Missing required argument", detail));
     }
     node.set("Type", Json::from("horizontal"));
     Ok(())
@@ -99,7 +99,7 @@ fn check_task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult
         "cpu" => "vertical_cpu",
         "mem" => "vertical_mem",
         _ => {
-            return Err(RawDiagnostic::new(
+            return Err(SpanDiagnostic::new(
                 label.span,
                 "Invalid scaling policy name",
                 "scaling policy name must be \"cpu\" or \"mem\"",
@@ -108,14 +108,14 @@ fn check_task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult
     };
     if let Some(actual) = node.text("Type").filter(|actual| *actual != kind) {
         let detail = format!("Invalid policy type, expected {kind:?} but found {actual:?}");
-        return Err(RawDiagnostic::new(block.header_span, "Invalid scaling policy type", detail));
+        return Err(SpanDiagnostic::new(block.header_span, "Invalid scaling policy type", detail));
     }
     node.set("Type", Json::from(kind));
     Ok(())
 }
 
 /// Applies the job-level rules. In HCL1 files, groups get the default Consul cluster, as Nomad's HCL1 parser gave them.
-pub(crate) fn apply_job_rules(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> ParseResult<()> {
+pub(crate) fn apply_job_rules(job: &mut Node, dialect: DetectedSyntax, evaluator: &Evaluator<'_>) -> ParseResult<()> {
     job.set_default("ID", Json::from(""));
     if !job.has("Name")
         && let Some(label) = job.text("Label").map(str::to_owned)
@@ -129,7 +129,7 @@ pub(crate) fn apply_job_rules(job: &mut Node, dialect: Dialect, evaluator: &Eval
     let groups =
         groups.into_iter().map(|group| inherit_vault_and_secrets(group, job_vault.as_ref(), &job_secrets, evaluator));
     let mut groups = groups.collect::<ParseResult<Vec<Node>>>()?;
-    for group in groups.iter_mut().filter(|group| dialect == Dialect::Hcl1 && !group.has("Consul")) {
+    for group in groups.iter_mut().filter(|group| dialect == DetectedSyntax::Hcl1 && !group.has("Consul")) {
         group.set("Consul", json!({ "Cluster": "default" }));
     }
     if !groups.is_empty() {

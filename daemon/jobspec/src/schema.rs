@@ -8,7 +8,7 @@ mod job;
 mod service;
 mod task;
 
-pub(crate) use job::FILE;
+pub(crate) use job::JOB_FILE;
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) enum Cardinality {
 
 /// The kind of a block's body.
 #[derive(Clone, Copy)]
-pub(crate) enum Content {
+pub(crate) enum BodyKind {
     Schema(&'static Schema),
     /// Any keys, with string values.
     TextMap,
@@ -61,13 +61,13 @@ pub(crate) struct BlockSchema {
     pub hcl_name: &'static str,
     pub api_name: &'static str,
     pub cardinality: Cardinality,
-    pub content: Content,
+    pub content: BodyKind,
 }
 
 impl BlockSchema {
     pub fn labels(&self) -> &'static [&'static str] {
         match self.content {
-            Content::Schema(schema) => schema.labels,
+            BodyKind::Schema(schema) => schema.labels,
             _ => &[],
         }
     }
@@ -96,7 +96,7 @@ const fn schema(arguments: &'static [Argument], blocks: &'static [BlockSchema]) 
     Schema { labels: &[], arguments, blocks, obsolete: &[] }
 }
 
-const fn labelled(
+const fn labelled_schema(
     labels: &'static [&'static str],
     arguments: &'static [Argument],
     blocks: &'static [BlockSchema],
@@ -142,29 +142,29 @@ const fn required(mut argument: Argument) -> Argument {
 }
 
 const fn single_block(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::Schema(schema) }
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: BodyKind::Schema(schema) }
 }
 
 const fn repeated_block(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::Many, content: Content::Schema(schema) }
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::Many, content: BodyKind::Schema(schema) }
 }
 
 const fn keyed_block(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::Keyed, content: Content::Schema(schema) }
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::Keyed, content: BodyKind::Schema(schema) }
 }
 
 const fn one_per_label(hcl_name: &'static str, api_name: &'static str, schema: &'static Schema) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::OnePerLabel, content: Content::Schema(schema) }
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::OnePerLabel, content: BodyKind::Schema(schema) }
 }
 
 const fn map_block(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::TextMap }
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: BodyKind::TextMap }
 }
 
 const fn list_map_block(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::ListMap }
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: BodyKind::ListMap }
 }
 
-const fn schemaless(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
-    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: Content::Schemaless }
+const fn schemaless_block(hcl_name: &'static str, api_name: &'static str) -> BlockSchema {
+    BlockSchema { hcl_name, api_name, cardinality: Cardinality::One, content: BodyKind::Schemaless }
 }

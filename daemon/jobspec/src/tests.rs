@@ -9,10 +9,10 @@ mod robustness;
 use nomadd_model::value::Time;
 
 use crate::evaluate::{Evaluator, Scope};
-use crate::{Errors, Files, Options, ParsedJob, Source, hcl2, parse};
+use crate::{Errors, FileAccess, Options, ParsedJob, Source, hcl2, parse};
 
 /// Evaluates an expression to JSON text or an error message.
-fn eval_with_files(text: &str, files: Option<&dyn Files>) -> Result<String, String> {
+fn eval_with_files(text: &str, files: Option<&dyn FileAccess>) -> Result<String, String> {
     let evaluator = Evaluator::new(files, Time(0), 7);
     let value =
         hcl2::parse_expression(text, None).and_then(|expression| evaluator.evaluate(&expression, &Scope::root(&[])));

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::evaluate::{Evaluator, Scope};
-use crate::tree::{Expression, Kind};
+use crate::tree::{Expression, ExpressionKind};
 use crate::value::{ListKind, MapKind, Value};
 
 #[derive(Clone, Debug)]
@@ -60,50 +60,50 @@ impl Type {
     pub fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
         let valid_types = "string, number, bool, any, list(…), set(…), map(…), object({…}) and tuple([…])";
         match &expression.kind {
-            Kind::Reference(reference) if reference.steps.is_empty() => match &*reference.root {
+            ExpressionKind::Reference(reference) if reference.steps.is_empty() => match &*reference.root {
                 "string" => Ok(Self::Text),
                 "number" => Ok(Self::Number),
                 "bool" => Ok(Self::Bool),
                 "any" => Ok(Self::Any),
                 "list" | "set" | "map" => {
                     let detail = format!("{} needs the type of its elements in parentheses.", reference.root);
-                    Err(RawDiagnostic::new(expression.span, "Invalid type specification", detail))
+                    Err(SpanDiagnostic::new(expression.span, "Invalid type specification", detail))
                 }
                 "object" | "tuple" => {
                     let detail = format!("{} needs the types of what it contains in parentheses.", reference.root);
-                    Err(RawDiagnostic::new(expression.span, "Invalid type specification", detail))
+                    Err(SpanDiagnostic::new(expression.span, "Invalid type specification", detail))
                 }
                 other => {
                     let detail = format!("{other:?} is not a type; the types are {valid_types}.");
-                    Err(RawDiagnostic::new(expression.span, "Invalid type specification", detail))
+                    Err(SpanDiagnostic::new(expression.span, "Invalid type specification", detail))
                 }
             },
-            Kind::Call(call) => {
+            ExpressionKind::Call(call) => {
                 let [argument] = &*call.arguments else {
                     let detail = format!("{} takes one argument.", call.name);
-                    return Err(RawDiagnostic::new(call.name_span, "Invalid type specification", detail));
+                    return Err(SpanDiagnostic::new(call.name_span, "Invalid type specification", detail));
                 };
                 match call.name.as_str() {
                     "list" => Ok(Self::List(Box::new(Self::parse(argument, evaluator)?))),
                     "set" => Ok(Self::Set(Box::new(Self::parse(argument, evaluator)?))),
                     "map" => Ok(Self::Map(Box::new(Self::parse(argument, evaluator)?))),
                     "tuple" => match &argument.kind {
-                        Kind::List(items) => Ok(Self::Tuple(
+                        ExpressionKind::List(items) => Ok(Self::Tuple(
                             items.iter().map(|item| Self::parse(item, evaluator)).collect::<ParseResult<_>>()?,
                         )),
-                        _ => Err(RawDiagnostic::new(
+                        _ => Err(SpanDiagnostic::new(
                             argument.span,
                             "Invalid type specification",
                             "tuple needs a list of types: tuple([string, number]).",
                         )),
                     },
                     "object" => match &argument.kind {
-                        Kind::Object(items) => {
+                        ExpressionKind::Object(items) => {
                             let fields = items.iter().map(|(key, type_expression)| match &key.kind {
-                                Kind::Text(name) => {
+                                ExpressionKind::Text(name) => {
                                     Ok((Arc::clone(name), ObjectAttribute::parse(type_expression, evaluator)?))
                                 }
-                                _ => Err(RawDiagnostic::new(
+                                _ => Err(SpanDiagnostic::new(
                                     key.span,
                                     "Invalid type specification",
                                     "The attributes of an object type have plain names.",
@@ -111,7 +111,7 @@ impl Type {
                             });
                             Ok(Self::Object(fields.collect::<ParseResult<_>>()?))
                         }
-                        _ => Err(RawDiagnostic::new(
+                        _ => Err(SpanDiagnostic::new(
                             argument.span,
                             "Invalid type specification",
                             "object needs attributes with their types: object({ name = string }).",
@@ -119,11 +119,11 @@ impl Type {
                     },
                     other => {
                         let detail = format!("{other:?} is not a type; the types are {valid_types}.");
-                        Err(RawDiagnostic::new(call.name_span, "Invalid type specification", detail))
+                        Err(SpanDiagnostic::new(call.name_span, "Invalid type specification", detail))
                     }
                 }
             }
-            _ => Err(RawDiagnostic::new(
+            _ => Err(SpanDiagnostic::new(
                 expression.span,
                 "Invalid type specification",
                 format!("A type specification is one of {valid_types}."),
@@ -142,7 +142,7 @@ impl Type {
     }
 
     /// Returns whether a value from the environment or a flag is used verbatim instead of being parsed.
-    pub fn is_literal_text(&self) -> bool {
+    pub fn takes_verbatim_input(&self) -> bool {
         matches!(self, Self::Text | Self::Number)
     }
 
@@ -243,7 +243,7 @@ impl Type {
 
 impl ObjectAttribute {
     fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
-        if let Kind::Call(call) = &expression.kind
+        if let ExpressionKind::Call(call) = &expression.kind
             && call.name == "optional"
         {
             return match &*call.arguments {
@@ -254,7 +254,7 @@ impl ObjectAttribute {
                     let value_type = Type::parse(value_type, evaluator)?;
                     let value = evaluator.evaluate(default, &Scope::root(&[]))?;
                     let value = value_type.convert(&value).map_err(|mismatch| {
-                        RawDiagnostic::new(
+                        SpanDiagnostic::new(
                             default.span,
                             "Invalid default value for optional attribute",
                             format!(
@@ -265,7 +265,7 @@ impl ObjectAttribute {
                     })?;
                     Ok(Self { value_type, default: Some(value) })
                 }
-                _ => Err(RawDiagnostic::new(
+                _ => Err(SpanDiagnostic::new(
                     call.name_span,
                     "Invalid type specification",
                     "optional() takes a type and an optional default value.",

@@ -12,7 +12,7 @@ use crate::number::Number;
 /// How deep values may be nested.
 pub const MAX_DEPTH: u32 = 100;
 /// The maximum size of one value in bytes. Shared parts count once per occurrence.
-pub const SIZE_LIMIT: u64 = 32 << 20;
+pub const MAX_VALUE_BYTES: u64 = 32 << 20;
 
 #[derive(Clone, Debug)]
 pub enum Value {

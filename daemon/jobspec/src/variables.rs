@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use nomadd_text::closest_match;
 
-use crate::diagnostic::{Diagnostic, RawDiagnostic};
+use crate::diagnostic::{Diagnostic, SpanDiagnostic};
 use crate::evaluate::{Evaluator, Local, LocalState, Scope, UnknownNamePolicy};
 use crate::source::{File, Span};
-use crate::tree::{Attribute, Block, Body, Expression, Item, Kind};
+use crate::tree::{Attribute, Block, Body, Expression, ExpressionKind, Item};
 use crate::types::Type;
 use crate::value::Value;
 use crate::{Options, hcl2, json_body};
@@ -72,14 +72,14 @@ pub(crate) fn resolve<'a>(
 }
 
 impl<'a> Resolver<'_, 'a> {
-    fn report(&mut self, diagnostic: RawDiagnostic) {
-        self.diagnostics.push(Diagnostic::from_raw(self.file, diagnostic));
+    fn report(&mut self, diagnostic: SpanDiagnostic) {
+        self.diagnostics.push(Diagnostic::from_span_diagnostic(self.file, diagnostic));
     }
 
     fn declare(&mut self, block: &'a Block) {
         let [label] = &*block.labels else {
             let span = block.labels.get(1).map_or(block.brace_span, |label| label.span);
-            return self.report(RawDiagnostic::new(
+            return self.report(SpanDiagnostic::new(
                 span,
                 "Missing name for variable",
                 "All variable blocks must have 1 labels (name).",
@@ -102,13 +102,13 @@ impl<'a> Resolver<'_, 'a> {
                         if let Some(suggestion) = closest_match(name, ["default", "type", "description"]) {
                             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
-                        self.report(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
+                        self.report(SpanDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
                     }
                 },
                 Item::Block(rule) if rule.kind == "validation" => declaration.validations.push(rule),
                 Item::Block(other) => {
                     let detail = format!("Blocks of type {:?} are not expected here.", other.kind);
-                    self.report(RawDiagnostic::new(other.kind_span, "Unsupported block type", detail));
+                    self.report(SpanDiagnostic::new(other.kind_span, "Unsupported block type", detail));
                 }
             }
         }
@@ -124,7 +124,7 @@ impl<'a> Resolver<'_, 'a> {
 
     fn parse_type(&self, expression: &Expression) -> crate::diagnostic::ParseResult<Type> {
         // In JSON the type is a string.
-        if let Kind::Text(text) = &expression.kind {
+        if let ExpressionKind::Text(text) = &expression.kind {
             return Type::parse(&hcl2::parse_expression(text, Some(expression.span))?, self.evaluator);
         }
         Type::parse(expression, self.evaluator)
@@ -142,7 +142,7 @@ impl<'a> Resolver<'_, 'a> {
                     "This default value is not compatible with the variable's type constraint: {}.",
                     mismatch.message()
                 );
-                RawDiagnostic::new(expression.span, "Invalid default value for variable", detail)
+                SpanDiagnostic::new(expression.span, "Invalid default value for variable", detail)
             }),
         });
         result.map_err(|diagnostic| self.report(diagnostic)).ok()
@@ -160,7 +160,7 @@ impl<'a> Resolver<'_, 'a> {
                 }
                 Item::Block(other) => {
                     let detail = "Only arguments (name = default) are allowed in a variables block.";
-                    self.report(RawDiagnostic::new(other.kind_span, "Unsupported block type", detail));
+                    self.report(SpanDiagnostic::new(other.kind_span, "Unsupported block type", detail));
                 }
             }
         }
@@ -170,7 +170,7 @@ impl<'a> Resolver<'_, 'a> {
         if let Some(previous) = self.declarations.get(name) {
             let detail =
                 format!("A variable named {name:?} is already declared at {}.", self.file.format_span(previous.span));
-            return self.report(RawDiagnostic::new(declaration.span, "Duplicate variable", detail));
+            return self.report(SpanDiagnostic::new(declaration.span, "Duplicate variable", detail));
         }
         // A value that overrides a numeric default is a number too, so that `var.n == 3` holds with `-var n=3`.
         declaration.value_type =
@@ -183,7 +183,7 @@ impl<'a> Resolver<'_, 'a> {
             match item {
                 Item::Attribute(attribute) if locals.contains_key(&attribute.name) => {
                     let detail = format!("The local value {:?} is defined more than once.", attribute.name);
-                    self.report(RawDiagnostic::new(attribute.name_span, "Duplicate value in locals", detail));
+                    self.report(SpanDiagnostic::new(attribute.name_span, "Duplicate value in locals", detail));
                 }
                 Item::Attribute(attribute) => {
                     locals.insert(
@@ -192,7 +192,7 @@ impl<'a> Resolver<'_, 'a> {
                     );
                 }
                 Item::Block(other) => {
-                    self.report(RawDiagnostic::new(
+                    self.report(SpanDiagnostic::new(
                         other.kind_span,
                         "Unsupported block type",
                         "Only arguments (name = value) are allowed in a locals block.",
@@ -227,8 +227,8 @@ impl<'a> Resolver<'_, 'a> {
         }
     }
 
-    fn report_undefined(&mut self, summary: &str, name: &str, detail: String, strict: bool) {
-        if !strict {
+    fn report_undefined(&mut self, summary: &str, name: &str, detail: String, rejects_undeclared: bool) {
+        if !rejects_undeclared {
             return self.warnings.push(format!("{summary}: {detail}"));
         }
         let mut diagnostic = Diagnostic::without_position(self.file.name, summary, detail);
@@ -245,7 +245,7 @@ impl<'a> Resolver<'_, 'a> {
         let source_name = format!("<value of {origin}>");
         let value = match &value_type {
             None => Ok(Value::text(text)),
-            Some(value_type) if value_type.is_literal_text() => Ok(Value::text(text)),
+            Some(value_type) if value_type.takes_verbatim_input() => Ok(Value::text(text)),
             Some(_) => hcl2::parse_expression(text, None).and_then(|expression| {
                 self.evaluator.unknown_names.set(UnknownNamePolicy::Error);
                 let value = self.evaluator.evaluate(&expression, &Scope::root(&[]));
@@ -257,7 +257,7 @@ impl<'a> Resolver<'_, 'a> {
             Ok(value) => self.set(name, value, origin, None),
             Err(diagnostic) => {
                 let trimmed = text.trim();
-                self.diagnostics.push(Diagnostic::from_raw(&File::new(&source_name, trimmed), diagnostic));
+                self.diagnostics.push(Diagnostic::from_span_diagnostic(&File::new(&source_name, trimmed), diagnostic));
             }
         }
     }
@@ -278,20 +278,22 @@ impl<'a> Resolver<'_, 'a> {
                 let span = declaration.span;
                 declaration.value = Some(Value::Null);
                 let (file, span) = location.unwrap_or((self.file, span));
-                self.diagnostics
-                    .push(Diagnostic::from_raw(file, RawDiagnostic::new(span, "Invalid value for variable", detail)));
+                self.diagnostics.push(Diagnostic::from_span_diagnostic(
+                    file,
+                    SpanDiagnostic::new(span, "Invalid value for variable", detail),
+                ));
             }
         }
     }
 
-    fn apply_variable_file(&mut self, name: &str, text: &str, strict: bool) {
-        let text = &*nomadd_text::normalize(text);
+    fn apply_variable_file(&mut self, name: &str, text: &str, rejects_undeclared: bool) {
+        let text = &*nomadd_text::normalize_bom_and_newlines(text);
         let file = File::new(name, text);
         self.warnings.extend(crate::line_endings::check_file(&file));
         match read_variable_file(text, self.evaluator) {
             Err(diagnostics) => self
                 .diagnostics
-                .extend(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_raw(&file, diagnostic))),
+                .extend(diagnostics.into_iter().map(|diagnostic| Diagnostic::from_span_diagnostic(&file, diagnostic))),
             Ok(values) => {
                 for (key, span, value) in values {
                     if self.declarations.contains_key(&key) {
@@ -300,7 +302,7 @@ impl<'a> Resolver<'_, 'a> {
                         let detail = format!(
                             "A {key:?} variable was set in {name} but was not found in known variables. To declare variable {key:?}, place this block in your job file: variable {key:?} {{}}"
                         );
-                        self.report_undefined("Undefined variable", &key, detail, strict);
+                        self.report_undefined("Undefined variable", &key, detail, rejects_undeclared);
                     }
                 }
             }
@@ -315,7 +317,7 @@ impl<'a> Resolver<'_, 'a> {
             let hint = format!(
                 "set it with -var {name}=…, in a file given by -var-file, or as {ENV_PREFIX}{name} in the environment"
             );
-            self.report(RawDiagnostic::new(span, format!("Unset variable {name:?}"), detail).with_hint(hint));
+            self.report(SpanDiagnostic::new(span, format!("Unset variable {name:?}"), detail).with_hint(hint));
         }
         if self.diagnostics.is_empty() {
             self.validate();
@@ -345,7 +347,7 @@ impl<'a> Resolver<'_, 'a> {
                 _ => None,
             });
             let detail = format!("The argument {argument_name:?} is required, but no definition was found.");
-            found.ok_or_else(|| RawDiagnostic::new(rule.kind_span, "Missing required argument", detail))
+            found.ok_or_else(|| SpanDiagnostic::new(rule.kind_span, "Missing required argument", detail))
         };
         let is_unsupported = |attribute: &&Attribute| !matches!(attribute.name.as_str(), "condition" | "error_message");
         let attributes = rule
@@ -358,7 +360,7 @@ impl<'a> Resolver<'_, 'a> {
                 "An argument named {:?} is not expected here: a validation block has condition and error_message.",
                 other.name
             );
-            return Err(RawDiagnostic::new(other.name_span, "Unsupported argument", detail));
+            return Err(SpanDiagnostic::new(other.name_span, "Unsupported argument", detail));
         }
         let (condition, message) = (find("condition")?, find("error_message")?);
         let variables_object = Value::object([(Arc::from(name), value)].into_iter().collect());
@@ -374,7 +376,7 @@ impl<'a> Resolver<'_, 'a> {
                     || format!("The value of {name:?} does not meet its condition."),
                     |text| text.to_string(),
                 );
-                Err(RawDiagnostic::new(condition.value.span, "Invalid value for variable", detail)
+                Err(SpanDiagnostic::new(condition.value.span, "Invalid value for variable", detail)
                     .with_hint(format!("the variable {name:?} must meet this condition")))
             }
             None => {
@@ -382,7 +384,7 @@ impl<'a> Resolver<'_, 'a> {
                     "The result of a validation condition must be a bool, but this is a {}.",
                     outcome.type_name()
                 );
-                Err(RawDiagnostic::new(condition.value.span, "Invalid variable validation result", detail))
+                Err(SpanDiagnostic::new(condition.value.span, "Invalid variable validation result", detail))
             }
         }
     }
@@ -392,7 +394,10 @@ impl<'a> Resolver<'_, 'a> {
 pub(crate) type Assignment = (String, Span, Value);
 
 /// Parses a variable file in HCL or JSON.
-pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Result<Vec<Assignment>, Vec<RawDiagnostic>> {
+pub(crate) fn read_variable_file(
+    text: &str,
+    evaluator: &Evaluator<'_>,
+) -> Result<Vec<Assignment>, Vec<SpanDiagnostic>> {
     let body = if json_body::is_json(text) { json_body::parse_attributes(text) } else { hcl2::parse_body(text) };
     let body = body.map_err(|diagnostic| vec![diagnostic])?;
     let (mut values, mut diagnostics) = (Vec::new(), Vec::new());
@@ -405,7 +410,7 @@ pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Resul
             },
             Item::Block(block) => {
                 let detail = "Blocks are not allowed here: a variable file has lines of the form name = value.";
-                diagnostics.push(RawDiagnostic::new(
+                diagnostics.push(SpanDiagnostic::new(
                     block.kind_span,
                     format!("Unexpected {:?} block", block.kind),
                     detail,

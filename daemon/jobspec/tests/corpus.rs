@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use nomadd_jobspec::{Dialect, FileError, Files, Options, Source, parse};
+use nomadd_jobspec::{Dialect, FileAccess, FileError, Options, Source, parse};
 use serde_json::Value;
 
 struct DirectoryFiles(PathBuf);
 
-impl Files for DirectoryFiles {
+impl FileAccess for DirectoryFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         std::fs::read(self.0.join(path)).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => FileError::NotFound,
@@ -110,7 +110,7 @@ fn every_valid_file_equals_its_golden_json() {
         count += 1;
         let text = read(&dir, path);
         let files = DirectoryFiles(dir.join(path).parent().unwrap().to_owned());
-        let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
+        let files: Option<&dyn FileAccess> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         let golden: Value = serde_json::from_str(&read(&dir, entry["golden"].as_str().unwrap())).unwrap();
         let is_hcl1 = entry["dialect"] == "hcl1";
         for dialect in if is_hcl1 { vec![Dialect::Auto, Dialect::Hcl1] } else { vec![Dialect::Auto] } {
@@ -154,7 +154,7 @@ fn every_invalid_file_is_rejected_at_the_same_position_as_in_nomad() {
             nomad_error.strip_prefix(path).unwrap().trim_start_matches(':').split(['-', ':']).next().unwrap();
         let text = read(&dir, path);
         let files = DirectoryFiles(dir.clone());
-        let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
+        let files: Option<&dyn FileAccess> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         match parse(Source { name: path, text: &text }, &Options { files, ..Options::default() }) {
             Ok(_) => failures.push(format!("{path}: accepted, but Nomad reports {nomad_error}")),
             Err(errors) => {

@@ -13,9 +13,9 @@ use crate::registration::ServiceRegistrationStub;
 use crate::value::{AllocationId, Duration, NodeId, SharedStr};
 use crate::variable::{Redacted, Variable, VariableMetadata};
 
-/// The key of a subscription. Each variant names the fields of [`DataValue`] that it fills.
+/// The key of a subscription. Each variant names the fields of [`SubscriptionValue`] that it fills.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum DataKey {
+pub enum SubscriptionKey {
     /// `instances` of provider consul in all namespaces, and their `nodes`. The name is in lower case.
     ConsulService { name: SharedStr },
     /// `services` of provider consul.
@@ -46,15 +46,15 @@ pub enum DataKey {
     Workload { allocation: AllocationId, task: SharedStr },
 }
 
-impl Field for DataKey {
+impl Field for SubscriptionKey {
     fn is_zero(&self) -> bool {
         *self == Self::Nodes
     }
 }
 
 api_struct! {
-    /// The current value of a [`DataKey`]. Instances are listed whatever their health.
-    pub struct DataValue {
+    /// The current value of a [`SubscriptionKey`]. Instances are listed whatever their health.
+    pub struct SubscriptionValue {
         /// Increases with every change of the value, including removals.
         pub index: u64 = "Index",
         pub instances: Vec<Arc<ServiceInstance>> = "Instances",
@@ -67,7 +67,7 @@ api_struct! {
     }
 }
 
-impl DataValue {
+impl SubscriptionValue {
     /// The node of an instance.
     pub fn node(&self, id: NodeId) -> Option<&CatalogNode> {
         self.nodes.iter().find(|node| node.id == id)

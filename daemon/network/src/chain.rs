@@ -29,14 +29,14 @@ pub struct RuntimeConf {
 
 /// Runs plugins, with the configured search path and timeout.
 #[derive(Clone, Debug)]
-pub struct Plugins {
+pub struct PluginRunner {
     /// The directories searched.
     pub directories: Vec<PathBuf>,
     /// The timeout of one call.
     pub timeout: Duration,
 }
 
-impl Plugins {
+impl PluginRunner {
     /// Checks that all plugins of a network are installed.
     pub fn check_installed(&self, configuration: &CniConfig) -> Result<(), PluginError> {
         configuration

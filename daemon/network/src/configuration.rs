@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// The CNI version used for the bridge network. The reference plugins support it since their release 1.0.
-const BRIDGE_VERSION: &str = "1.0.0";
+const BRIDGE_CNI_VERSION: &str = "1.0.0";
 /// The fully supported CNI versions, in ascending order.
 const VERSIONS: [&str; 4] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0"];
 /// The size limit of a configuration file, in bytes.
@@ -128,7 +128,7 @@ impl CniConfig {
             { "type": "portmap", "capabilities": { "portMappings": true }, "snat": true },
         ]);
         let plugins = plugins.as_array().into_iter().flatten().filter_map(Value::as_object).cloned().collect();
-        Self { name: name.clone(), version: BRIDGE_VERSION.to_owned(), plugins }
+        Self { name: name.clone(), version: BRIDGE_CNI_VERSION.to_owned(), plugins }
     }
 
     /// Excludes these loopback addresses from port mappings that otherwise apply to all host addresses.

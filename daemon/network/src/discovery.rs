@@ -9,7 +9,7 @@ use crate::resolver::TaskResolver;
 
 /// The agent's service discovery. By default there is none.
 #[derive(Clone, Debug, Default)]
-pub struct Discovery {
+pub struct ServiceDiscovery {
     /// The listeners that release their port to a job's static port.
     pub listeners: Option<Arc<dyn ReleasePorts>>,
     /// Redirects the DNS queries of isolated tasks (those with their own `/etc/resolv.conf`) to the agent.
@@ -22,7 +22,7 @@ pub trait ReleasePorts: Debug + Send + Sync {
     fn release<'a>(&'a self, ports: &'a [u16]) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 }
 
-impl PartialEq for Discovery {
+impl PartialEq for ServiceDiscovery {
     fn eq(&self, other: &Self) -> bool {
         fn is_same_arc<T: ?Sized>(a: Option<&Arc<T>>, b: Option<&Arc<T>>) -> bool {
             a.map(|a| Arc::as_ptr(a).cast::<()>()) == b.map(|b| Arc::as_ptr(b).cast::<()>())

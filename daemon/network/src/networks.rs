@@ -18,16 +18,16 @@ use nomadd_runtime::{Backoff, Runtime};
 use nomadd_text::error_chain;
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 
-use crate::chain::{Plugins, RuntimeConf};
+use crate::chain::{PluginRunner, RuntimeConf};
 use crate::configuration::{self, Bridge, CniConfig, ConfigurationError};
-use crate::discovery::Discovery;
+use crate::discovery::ServiceDiscovery;
 use crate::files::{self, NetworkIsolation};
 use crate::namespace::{self, NamespaceError};
-use crate::orphans::Orphans;
+use crate::orphans::OrphanedPlugins;
 use crate::plugin::{self, PluginError, PortMapping};
-use crate::ports::{Listeners, Protocol};
-use crate::record::Record;
-use crate::{cni_result, rules};
+use crate::ports::{ListeningSockets, Protocol};
+use crate::record::NetworkRecord;
+use crate::{cni_result, firewall};
 
 /// How many networks are set up or torn down at once. Plugins mostly wait for the global iptables lock.
 const MAX_CONCURRENT: usize = 4;
@@ -56,7 +56,7 @@ pub struct Config {
     /// The timeout of one plugin call.
     pub plugin_timeout: Duration,
     /// The agent's listeners for DNS and the service catalog API.
-    pub discovery: Discovery,
+    pub discovery: ServiceDiscovery,
 }
 
 impl Config {
@@ -69,7 +69,7 @@ impl Config {
             config_dir: "/opt/cni/config".into(),
             bridge: Bridge::default(),
             plugin_timeout: plugin::TIMEOUT,
-            discovery: Discovery::default(),
+            discovery: ServiceDiscovery::default(),
         }
     }
 }
@@ -107,7 +107,7 @@ pub struct Request {
 
 /// A network that is set up.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Attachment {
+pub struct NetworkAttachment {
     /// The namespace, or `None` for the host's.
     pub namespace: Option<PathBuf>,
     /// The interface inside the namespace, or "".
@@ -128,7 +128,7 @@ pub struct Attachment {
 #[derive(Clone, Debug, PartialEq)]
 pub enum RestoredNetwork {
     /// The network is intact.
-    Intact(Arc<Attachment>),
+    Intact(Arc<NetworkAttachment>),
     /// The network is incomplete or was lost in a reboot. Tear it down before setting it up again.
     Broken,
     /// There is no such network.
@@ -177,39 +177,39 @@ pub enum AttachError {
 #[derive(Debug)]
 pub struct Networks {
     config: Config,
-    plugins: Plugins,
+    plugins: PluginRunner,
     runtime: Runtime,
     permits: Semaphore,
     /// Serializes firewall changes: two concurrent checks would both add the rules.
     firewall_lock: Mutex<()>,
     /// The networks that this agent has set up or restored.
-    active: std::sync::Mutex<BTreeMap<String, Arc<Attachment>>>,
+    active: std::sync::Mutex<BTreeMap<String, Arc<NetworkAttachment>>>,
     /// The networks whose teardown is pending or has failed.
     pending_teardown: std::sync::Mutex<BTreeSet<String>>,
     /// Plugin processes of a previous agent. Scanned on the first teardown that runs plugins.
-    orphans: OnceCell<Orphans>,
+    orphans: OnceCell<OrphanedPlugins>,
 }
 
 impl Networks {
     /// Creates the manager without changing the host.
     pub fn new(config: Config, runtime: Runtime) -> Self {
-        let plugins = Plugins { directories: config.plugin_dirs.clone(), timeout: config.plugin_timeout };
+        let plugins = PluginRunner { directories: config.plugin_dirs.clone(), timeout: config.plugin_timeout };
         let (permits, firewall_lock) = (Semaphore::new(MAX_CONCURRENT), Mutex::new(()));
         let (active, pending_teardown, orphans) = Default::default();
         Self { config, plugins, runtime, permits, firewall_lock, active, pending_teardown, orphans }
     }
 
     /// Returns a network that is set up.
-    pub fn active(&self, id: &str) -> Option<Arc<Attachment>> {
+    pub fn active_attachment(&self, id: &str) -> Option<Arc<NetworkAttachment>> {
         self.lock_active().get(id).cloned()
     }
-    fn lock_active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Attachment>>> {
+    fn lock_active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<NetworkAttachment>>> {
         self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
     fn lock_pending_teardown(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.pending_teardown.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    fn mark_active(&self, id: &str, attachment: Attachment) -> Arc<Attachment> {
+    fn mark_active(&self, id: &str, attachment: NetworkAttachment) -> Arc<NetworkAttachment> {
         let attachment = Arc::new(attachment);
         self.lock_active().insert(id.to_owned(), Arc::clone(&attachment));
         self.lock_pending_teardown().remove(id);
@@ -222,7 +222,7 @@ impl Networks {
     }
 
     /// Closes the agent's own DNS or catalog listener if a job was assigned its port.
-    pub async fn release_ports(&self, ports: &[u16]) {
+    pub async fn close_listeners_on(&self, ports: &[u16]) {
         if let Some(listeners) = &self.config.discovery.listeners {
             listeners.release(ports).await;
         }
@@ -235,7 +235,7 @@ impl Networks {
     }
 
     /// Redirects the DNS queries of a bridge network to the agent, unless its job sets its own name servers.
-    async fn redirect_dns(&self, record: &Record, directory: &Path) {
+    async fn redirect_dns(&self, record: &NetworkRecord, directory: &Path) {
         let Some(resolver) = &self.config.discovery.resolver else { return };
         let has_custom_servers =
             record.dns.as_ref().and_then(|dns| dns.servers.as_ref()).is_some_and(|list| !list.is_empty());
@@ -260,7 +260,7 @@ impl Networks {
     }
 
     /// Sets up a network. Leftovers of a previous agent must be torn down first.
-    pub async fn attach(&self, request: &Request) -> Result<Arc<Attachment>, AttachError> {
+    pub async fn attach(&self, request: &Request) -> Result<Arc<NetworkAttachment>, AttachError> {
         if let Some(invalid_value) = request.dns.as_ref().and_then(files::find_invalid_value) {
             return Err(AttachError::InvalidDns(invalid_value.to_owned()));
         }
@@ -283,7 +283,7 @@ impl Networks {
             ports: request.ports.clone(),
             cni_args: request.cni_args.clone(),
         };
-        let mut record = Record::new(configuration, runtime_conf);
+        let mut record = NetworkRecord::new(configuration, runtime_conf);
         record.hostname.clone_from(&request.hostname);
         record.dns.clone_from(&request.dns);
         let _permit = self.permits.acquire().await.map_err(|_| AttachError::ShuttingDown)?;
@@ -317,11 +317,11 @@ impl Networks {
         if host_ports.is_empty() {
             return Vec::new();
         }
-        let probe = move || Listeners::read(&[Protocol::Tcp, Protocol::Udp]).loopback_addresses(&host_ports);
+        let probe = move || ListeningSockets::read(&[Protocol::Tcp, Protocol::Udp]).loopback_addresses(&host_ports);
         self.runtime.blocking_pool.run(probe).await.unwrap_or_default()
     }
 
-    async fn set_up(&self, record: &mut Record, request: &Request) -> Result<(), AttachError> {
+    async fn set_up(&self, record: &mut NetworkRecord, request: &Request) -> Result<(), AttachError> {
         if request.mode == Mode::Host {
             return Ok(());
         }
@@ -369,7 +369,11 @@ impl Networks {
 
     /// Runs `ADD` on each plugin and returns the last result. After each call, persists the newest result that has
     /// addresses, because the earlier plugins need it for `DEL`.
-    async fn run_add(&self, record: &mut Record, configuration: &CniConfig) -> Result<serde_json::Value, AttachError> {
+    async fn run_add(
+        &self,
+        record: &mut NetworkRecord,
+        configuration: &CniConfig,
+    ) -> Result<serde_json::Value, AttachError> {
         let mut result = serde_json::Value::Null;
         for plugin in &configuration.plugins {
             let add_result = self.plugins.add(configuration, plugin, &record.runtime_conf, &result).await;
@@ -394,7 +398,8 @@ impl Networks {
             self.allow_bridge_traffic().await;
         }
         for directory in self.ids_with_prefix("").iter().map(|id| self.network_dir(id)) {
-            if let Some(record) = Record::read(&directory).ok().flatten().filter(|record| record.setup_complete) {
+            if let Some(record) = NetworkRecord::read(&directory).ok().flatten().filter(|record| record.setup_complete)
+            {
                 self.redirect_dns(&record, &directory).await;
             }
         }
@@ -405,10 +410,10 @@ impl Networks {
     async fn allow_bridge_traffic(&self) {
         let _guard = self.firewall_lock.lock().await;
         // Not fatal: hosts that forward by default work without the rule, and the plugins report missing tools.
-        if let Err(error) = rules::allow_bridge_traffic(&self.config.bridge).await {
+        if let Err(error) = firewall::allow_bridge_traffic(&self.config.bridge).await {
             tracing::warn!(%error, "cannot add the firewall rule that accepts traffic to the bridge");
         }
-        if let Err(error) = rules::block_loopback_access(&self.config.bridge).await {
+        if let Err(error) = firewall::block_loopback_access(&self.config.bridge).await {
             tracing::warn!(%error, "cannot add the firewall rule that keeps bridge allocations from reaching this host's 127.0.0.1");
         }
     }
@@ -417,7 +422,7 @@ impl Networks {
     pub fn pending_teardowns_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
         let pending = self.lock_pending_teardown().clone();
         let conflicts = pending.into_iter().filter_map(|id| {
-            let record = Record::read(&self.network_dir(&id)).ok()??;
+            let record = NetworkRecord::read(&self.network_dir(&id)).ok()??;
             let port = record.runtime_conf.ports.iter().map(|port| port.host_port).find(|port| ports.contains(port))?;
             Some((id, port))
         });
@@ -432,7 +437,7 @@ impl Networks {
             self.lock_pending_teardown().remove(id);
             return Ok(());
         }
-        let record = Record::read(&directory).map_err(|error| error_chain(&error))?;
+        let record = NetworkRecord::read(&directory).map_err(|error| error_chain(&error))?;
         if record.as_ref().is_some_and(|record| record.cni_config.is_some()) {
             self.wait_for_orphans(id).await;
         }
@@ -440,7 +445,7 @@ impl Networks {
         // The record is written first, so without one at most the namespace exists.
         let runtime_conf =
             RuntimeConf { id: id.to_owned(), namespace: directory.join(NAMESPACE_FILE), ..RuntimeConf::default() };
-        let record = record.unwrap_or_else(|| Record::new(None, runtime_conf));
+        let record = record.unwrap_or_else(|| NetworkRecord::new(None, runtime_conf));
         let cleanup_error = self.tear_down(&record, &directory).await;
         match cleanup_error {
             None => {
@@ -459,13 +464,15 @@ impl Networks {
         let search_path = plugin::search_path(&self.config.plugin_dirs);
         let find = || {
             let search_path = search_path.clone();
-            async { self.runtime.blocking_pool.run(move || Orphans::find(&search_path)).await.unwrap_or_default() }
+            async {
+                self.runtime.blocking_pool.run(move || OrphanedPlugins::find(&search_path)).await.unwrap_or_default()
+            }
         };
         self.orphans.get_or_init(find).await.wait_or_kill(id, &search_path, self.config.plugin_timeout).await;
     }
 
     /// Returns an error message if the teardown is incomplete.
-    async fn tear_down(&self, record: &Record, directory: &Path) -> Option<String> {
+    async fn tear_down(&self, record: &NetworkRecord, directory: &Path) -> Option<String> {
         let mut plugin_error = None;
         if let Some(configuration) = &record.cni_config
             && let Err(error) = self.plugins.del(configuration, &record.runtime_conf, &record.cni_result).await
@@ -494,7 +501,7 @@ impl Networks {
     /// Restores a network that a previous agent set up.
     pub fn restore(&self, id: &str) -> RestoredNetwork {
         let directory = self.network_dir(id);
-        match Record::read(&directory) {
+        match NetworkRecord::read(&directory) {
             Ok(Some(record)) => {
                 let namespace_path = record.runtime_conf.namespace.as_os_str();
                 let alive = namespace_path.is_empty() || namespace::is_namespace(&record.runtime_conf.namespace);
@@ -510,7 +517,7 @@ impl Networks {
 
     /// The port mappings that were requested for a network.
     pub fn ports(&self, id: &str) -> Vec<PortMapping> {
-        let record = Record::read(&self.network_dir(id)).ok().flatten();
+        let record = NetworkRecord::read(&self.network_dir(id)).ok().flatten();
         record.map(|record| record.runtime_conf.ports).unwrap_or_default()
     }
 
@@ -549,7 +556,7 @@ impl Networks {
     }
 
     /// Writes the record and the files that tasks see.
-    async fn persist(&self, directory: &Path, record: Record) -> Result<(), AttachError> {
+    async fn persist(&self, directory: &Path, record: NetworkRecord) -> Result<(), AttachError> {
         let directory = directory.to_owned();
         let write_result = self.runtime.blocking_pool.run(move || {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
@@ -564,7 +571,7 @@ impl Networks {
 }
 
 /// The files that tasks see, by name, with their content.
-fn task_files(record: &Record) -> BTreeMap<&'static str, String> {
+fn task_files(record: &NetworkRecord) -> BTreeMap<&'static str, String> {
     let isolation = if record.runtime_conf.namespace.as_os_str().is_empty() {
         NetworkIsolation::Host
     } else {
@@ -587,8 +594,8 @@ fn task_files(record: &Record) -> BTreeMap<&'static str, String> {
     contents
 }
 
-fn attachment_from_record(record: &Record, directory: &Path) -> Attachment {
-    let Record {
+fn attachment_from_record(record: &NetworkRecord, directory: &Path) -> NetworkAttachment {
+    let NetworkRecord {
         version: _,
         cni_config: _,
         runtime_conf,
@@ -603,7 +610,7 @@ fn attachment_from_record(record: &Record, directory: &Path) -> Attachment {
     let files = ["hosts", "resolv.conf", "hostname"]
         .into_iter()
         .map(|name| (directory.join(name), Path::new("/etc").join(name)));
-    Attachment {
+    NetworkAttachment {
         namespace: (!runtime_conf.namespace.as_os_str().is_empty()).then(|| runtime_conf.namespace.clone()),
         interface: interface.clone(),
         address: address.clone(),

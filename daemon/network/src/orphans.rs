@@ -15,9 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The process groups of orphaned plugins, by container ID.
 #[derive(Debug, Default)]
-pub(crate) struct Orphans(BTreeMap<String, Vec<Pid>>);
+pub(crate) struct OrphanedPlugins(BTreeMap<String, Vec<Pid>>);
 
-impl Orphans {
+impl OrphanedPlugins {
     /// Scans `/proc`; blocks. This agent's running plugins match too, but they have exited by the time of their
     /// teardown.
     pub(crate) fn find(cni_path: &str) -> Self {

@@ -43,9 +43,9 @@ impl std::fmt::Display for PortOwner {
 
 /// A snapshot of the listening sockets in this network namespace.
 #[derive(Debug, Default)]
-pub struct Listeners(Vec<(Protocol, SocketAddr, u64)>);
+pub struct ListeningSockets(Vec<(Protocol, SocketAddr, u64)>);
 
-impl Listeners {
+impl ListeningSockets {
     /// Reads the listening sockets of these protocols.
     pub fn read(protocols: &[Protocol]) -> Self {
         let mut listeners = Vec::new();
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn wildcard_listener_conflicts_with_every_address() {
-        let table = |address: &str| Listeners(vec![(Protocol::Tcp, address.parse().unwrap(), 0)]);
+        let table = |address: &str| ListeningSockets(vec![(Protocol::Tcp, address.parse().unwrap(), 0)]);
         for (listener, ip, expected) in [
             ("0.0.0.0:80", "10.0.0.1", true),
             ("[::]:80", "10.0.0.1", true),
@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn loopback_listeners_are_found_by_port() {
         let listeners = ["127.0.0.53:53", "10.0.0.1:53", "[::ffff:127.0.0.1]:53", "[::1]:53", "127.0.0.2:54"];
-        let table = Listeners(listeners.map(|text| (Protocol::Udp, text.parse::<SocketAddr>().unwrap(), 0)).into());
+        let table =
+            ListeningSockets(listeners.map(|text| (Protocol::Udp, text.parse::<SocketAddr>().unwrap(), 0)).into());
         let expected = ["127.0.0.53", "127.0.0.1", "::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
         assert_eq!(table.loopback_addresses(&[53, 80]), expected);
     }
@@ -188,15 +189,15 @@ mod tests {
     fn reports_the_listening_process() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let owner = Listeners::read(&[Protocol::Tcp]).find_owner(address.ip(), address.port()).unwrap();
+        let owner = ListeningSockets::read(&[Protocol::Tcp]).find_owner(address.ip(), address.port()).unwrap();
         assert_eq!(owner.process.as_ref().unwrap().0, std::process::id());
         assert!(owner.to_string().contains(&format!("process {} (", std::process::id())), "{owner}");
         let other_ip = "127.0.0.99".parse().unwrap();
-        assert_eq!(Listeners::read(&[Protocol::Tcp]).find_owner(other_ip, address.port()), None);
+        assert_eq!(ListeningSockets::read(&[Protocol::Tcp]).find_owner(other_ip, address.port()), None);
         drop(socket);
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let listeners = Listeners::read(&[Protocol::Tcp, Protocol::Udp]);
+        let listeners = ListeningSockets::read(&[Protocol::Tcp, Protocol::Udp]);
         let owner = listeners.find_owner(address.ip(), address.port()).unwrap().to_string();
         assert!(owner.contains(&format!("listens on {address} for UDP")), "{owner}");
     }

@@ -24,7 +24,7 @@ const FILE: &str = "network.json";
 /// The persisted state of a network.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub struct NetworkRecord {
     /// The format version.
     pub version: u32,
     /// The CNI configuration, or `None` if no plugins run.
@@ -51,7 +51,7 @@ pub struct Record {
     pub hostname: String,
 }
 
-impl Record {
+impl NetworkRecord {
     /// A record of what is about to be set up.
     pub fn new(cni_config: Option<CniConfig>, runtime_conf: RuntimeConf) -> Self {
         Self { version: VERSION, cni_config, runtime_conf, ..Self::default() }
@@ -88,29 +88,29 @@ mod tests {
     #[test]
     fn record_round_trips_and_a_torn_or_newer_one_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(Record::read(directory.path()).unwrap(), None);
+        assert_eq!(NetworkRecord::read(directory.path()).unwrap(), None);
         let runtime_conf = RuntimeConf { id: "x".to_owned(), namespace: "/n".into(), ..RuntimeConf::default() };
-        let mut record = Record::new(Some(CniConfig::bridge(&Bridge::default())), runtime_conf);
+        let mut record = NetworkRecord::new(Some(CniConfig::bridge(&Bridge::default())), runtime_conf);
         record.set_result(CniResult { address: "10.0.0.2".to_owned(), ..CniResult::default() });
         record.write(directory.path()).unwrap();
-        assert_eq!(Record::read(directory.path()).unwrap(), Some(record.clone()));
+        assert_eq!(NetworkRecord::read(directory.path()).unwrap(), Some(record.clone()));
         record.version = VERSION + 1;
         record.write(directory.path()).unwrap();
-        assert_eq!(Record::read(directory.path()).unwrap(), None);
+        assert_eq!(NetworkRecord::read(directory.path()).unwrap(), None);
         fs::write(directory.path().join(FILE), "{").unwrap();
-        assert_eq!(Record::read(directory.path()).unwrap(), None);
+        assert_eq!(NetworkRecord::read(directory.path()).unwrap(), None);
     }
 
     #[test]
     fn reads_the_first_release_format() {
         let text = include_str!("../tests/golden/0.1.0/network.json");
-        let record: Record = serde_json::from_str(text).unwrap();
+        let record: NetworkRecord = serde_json::from_str(text).unwrap();
         assert!(record.setup_complete);
         assert_eq!((record.address.as_str(), record.interface.as_str()), ("172.26.64.2", "eth0"));
         assert_eq!(record.runtime_conf.ports[0].host_port, 28_080);
         assert_eq!(record.cni_config.unwrap().plugins.len(), 3);
         // No field is dropped.
-        let reparsed: Record = serde_json::from_str(text).unwrap();
+        let reparsed: NetworkRecord = serde_json::from_str(text).unwrap();
         let (written, golden): (Value, Value) =
             (serde_json::to_value(reparsed).unwrap(), serde_json::from_str(text).unwrap());
         assert_eq!(written, golden);

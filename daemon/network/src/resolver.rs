@@ -20,8 +20,8 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::files::{self, NetworkIsolation};
+use crate::firewall;
 use crate::plugin::PluginError;
-use crate::rules;
 
 /// The first name server of a bridge allocation if the host has no usable one. The address is reserved by RFC 5737, so
 /// no real network uses it.
@@ -38,14 +38,14 @@ pub struct Config {
     /// The port on 127.0.0.1 at which the agent answers the queries of host-network tasks.
     pub loopback_dns_port: u16,
     /// Where it answers allocations on the bridge.
-    pub bridge: Option<BridgeTarget>,
+    pub bridge: Option<BridgeDnsSocket>,
     /// The IP time to live of the queries that the agent forwards, which are never redirected.
     pub forwarded_ttl: u8,
 }
 
 /// The agent's DNS socket on the bridge.
 #[derive(Clone, Debug)]
-pub struct BridgeTarget {
+pub struct BridgeDnsSocket {
     /// The bridge's interface name.
     pub interface: String,
     /// The bridge's own address.
@@ -65,7 +65,7 @@ pub struct TaskResolver {
 #[derive(Debug, Default)]
 struct State {
     nft_table: Option<NftTable>,
-    servers: ruleset::Servers,
+    servers: ruleset::NameServers,
     failed_at: Option<Instant>,
     firewall_opened: bool,
     stopped: bool,
@@ -97,7 +97,7 @@ impl TaskResolver {
     }
 
     /// Installs the redirect if host-network tasks started by a previous agent may be relying on it.
-    pub async fn resume(&self) {
+    pub async fn restore_dns_redirect(&self) {
         if let Ok(text) = fs::read_to_string(&self.config.host_resolv_conf_path) {
             self.install(&mut *self.state.lock().await, &text, None).await;
         }
@@ -107,7 +107,7 @@ impl TaskResolver {
     pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
         let (path, first_server) = (
             self.config.host_resolv_conf_path.clone(),
-            ruleset::host_network_server(&self.config.host_resolv_conf_path),
+            ruleset::host_network_name_server(&self.config.host_resolv_conf_path),
         );
         let text = files::with_first_server(&files::resolv_conf_from_host(None, NetworkIsolation::Host), first_server);
         // Hold the lock to the end, so that tasks that start together write the file only once.
@@ -144,7 +144,7 @@ impl TaskResolver {
             drop(table.process.kill().await);
         }
         if let (true, Some(bridge)) = (state.firewall_opened, &self.config.bridge)
-            && let Err(error) = rules::remove_redirected_dns_rule(&bridge.interface).await
+            && let Err(error) = firewall::remove_redirected_dns_rule(&bridge.interface).await
         {
             tracing::warn!(%error, "cannot remove the firewall rule for DNS queries from the bridge");
         }
@@ -159,7 +159,7 @@ impl TaskResolver {
             return false;
         }
         if let (true, Some(bridge)) = (first_on_bridge.is_some() && !state.firewall_opened, &self.config.bridge) {
-            match rules::allow_redirected_dns(&bridge.interface).await {
+            match firewall::allow_redirected_dns(&bridge.interface).await {
                 Ok(()) => state.firewall_opened = true,
                 Err(error) => tracing::warn!(%error, "the host's firewall may drop DNS queries from the bridge"),
             }
@@ -191,7 +191,7 @@ impl TaskResolver {
 
 impl NftTable {
     async fn create(script: &str) -> Result<Self, InstallError> {
-        let mut command = Command::new(rules::find_tool("nft")?);
+        let mut command = Command::new(firewall::find_firewall_tool("nft")?);
         // In interactive mode nft would write a history file into its home directory.
         command.arg("--interactive").env_clear().env("HOME", "/nonexistent").kill_on_drop(true).process_group(0);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -161,7 +161,7 @@ pub async fn fetch(
     config: &ArtifactConfig,
     progress: impl FnMut(ArtifactProgress),
 ) -> Result<(), ArtifactError> {
-    match crate::locate::find() {
+    match crate::locate::find_helper() {
         Ok(helper) => fetch_with_helper(&helper, artifact, config, progress).await,
         Err(searched) => Err(ArtifactError {
             artifact: artifact.display_source(),
@@ -210,7 +210,7 @@ async fn run_helper(
     }
     let names =
         INHERITED_ENV_VARS.into_iter().chain(request.config.set_environment_variables.iter().map(String::as_str));
-    let mut child = Command::from(crate::locate::command(helper))
+    let mut child = Command::from(crate::locate::helper_command(helper))
         .arg("artifact")
         .env_clear()
         .envs(names.filter_map(|name| Some((name, std::env::var_os(name)?))))

@@ -18,5 +18,5 @@ pub use nomadd_taskconfig::{digest, reference};
 pub use puller::{PullError, Puller};
 pub use reference::{Reference, ReferenceError};
 pub use rootfs::{Rootfs, RootfsError};
-pub use store::{Store, StoreError};
+pub use store::{ImageStore, StoreError};
 pub use wire::{Credentials, Limits, Platform, Progress, Secret};

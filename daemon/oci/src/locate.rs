@@ -17,7 +17,7 @@ pub fn declare_built_in() {
 }
 
 /// Returns the helper's path, or the paths that were searched.
-pub fn find() -> Result<PathBuf, Vec<PathBuf>> {
+pub fn find_helper() -> Result<PathBuf, Vec<PathBuf>> {
     let configured = env::var_os("NOMADD_IMAGE").map(PathBuf::from);
     let may_fall_back = configured.is_none() && IS_BUILT_IN.load(Ordering::Relaxed);
     nomadd_runtime::helper_binary::find(NAME, configured)
@@ -25,7 +25,7 @@ pub fn find() -> Result<PathBuf, Vec<PathBuf>> {
 }
 
 /// Builds a command that runs `helper`, with the `argv[0]` that selects the helper in a multi-call binary.
-pub fn command(helper: &Path) -> Command {
+pub fn helper_command(helper: &Path) -> Command {
     let mut command = Command::new(helper);
     command.arg0(NAME);
     command

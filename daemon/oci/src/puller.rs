@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use crate::digest::Digest;
 use crate::reference::Reference;
-use crate::store::Store;
-use crate::wire::{Event, MAX_MESSAGE_BYTES, Platform, Progress, Recoverability, Request};
+use crate::store::ImageStore;
+use crate::wire::{HelperEvent, MAX_MESSAGE_BYTES, Platform, Progress, Recoverability, Request};
 
 /// The maximum number of concurrent pulls.
 const MAX_CONCURRENT_PULLS: usize = 6;
@@ -31,7 +31,7 @@ const MAX_STDERR_BYTES: u64 = 4096;
 #[derive(Debug)]
 pub struct Puller {
     helper: PathBuf,
-    store: Store,
+    store: ImageStore,
     pull_slots: Semaphore,
     /// The locks of the images currently requested, by full name.
     image_locks: Mutex<BTreeMap<String, Weak<ImageLock>>>,
@@ -97,7 +97,7 @@ impl PullError {
 
 impl Puller {
     /// Creates a puller that runs `helper` to fill `store`.
-    pub fn new(helper: PathBuf, store: Store) -> Self {
+    pub fn new(helper: PathBuf, store: ImageStore) -> Self {
         let pull_slots = Semaphore::new(MAX_CONCURRENT_PULLS);
         Self { helper, store, pull_slots, image_locks: Mutex::default(), sequence: AtomicU64::new(0) }
     }
@@ -108,14 +108,14 @@ impl Puller {
     }
 
     /// Returns the image store.
-    pub fn store(&self) -> &Store {
+    pub fn store(&self) -> &ImageStore {
         &self.store
     }
 
     /// Returns the manifest digest if the complete image is in the store.
     pub async fn find(&self, reference: &Reference, platform: &Platform) -> Option<Digest> {
         let (store, reference, platform) = (self.store.clone(), reference.clone(), platform.clone());
-        let found = tokio::task::spawn_blocking(move || store.find(&reference, &platform)).await;
+        let found = tokio::task::spawn_blocking(move || store.find_image(&reference, &platform)).await;
         Some(found.ok()?.ok()??.manifest)
     }
 
@@ -196,7 +196,7 @@ impl Puller {
         let helper_error =
             |source: std::io::Error| PullError::Helper { helper: self.helper.clone(), source: Arc::new(source) };
         let text = serde_json::to_string(request).map_err(|error| helper_error(error.into()))?;
-        let mut command = Command::from(crate::locate::command(&self.helper));
+        let mut command = Command::from(crate::locate::helper_command(&self.helper));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         match archive {
             // A load request contains no secrets, so it can be an argument.
@@ -228,13 +228,13 @@ impl Puller {
                 });
             }
             match serde_json::from_slice(&line) {
-                Ok(Event::Progress(update)) => progress(update),
-                Ok(Event::Ready { manifest }) => {
+                Ok(HelperEvent::Progress(update)) => progress(update),
+                Ok(HelperEvent::Ready { manifest }) => {
                     // The helper is still syncing the layers to disk. Let it finish in the background.
                     drop(child.0.take());
                     return Ok(manifest);
                 }
-                Ok(Event::Failed { reason, recoverability }) => {
+                Ok(HelperEvent::Failed { reason, recoverability }) => {
                     return Err(PullError::Failed { reason, recoverability });
                 }
                 Err(error) => return Err(helper_error(error.into())),
@@ -279,7 +279,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pull_timeout_excludes_time_in_the_queue() {
-        let puller = Puller::new("/no/helper".into(), Store::from_existing("/no/store"));
+        let puller = Puller::new("/no/helper".into(), ImageStore::from_existing("/no/store"));
         let _all_slots = puller.pull_slots.acquire_many(MAX_CONCURRENT_PULLS as u32).await.unwrap();
         let (store, reference, platform) = (PathBuf::new(), String::new(), Platform::host());
         let request = Request::Load { store, reference, platform, limits: Limits::default() };

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 use crate::image::Image;
-use crate::store::{Store, StoreError, io_error, remove_tree};
+use crate::store::{ImageStore, StoreError, io_error, remove_tree};
 use crate::wire;
 
 /// The maximum length of a root's ID.
@@ -82,7 +82,7 @@ pub(crate) struct RootfsRecord {
 impl RootfsRecord {
     /// Reads the records of all roots. An unreadable record is an error, because its image would otherwise count as
     /// unused.
-    pub(crate) fn read_all(store: &Store) -> Result<Vec<Self>, StoreError> {
+    pub(crate) fn read_all(store: &ImageStore) -> Result<Vec<Self>, StoreError> {
         let roots = store.root().join("roots");
         let mut records = Vec::new();
         for entry in fs::read_dir(&roots).map_err(io_error("read", &roots))? {
@@ -103,12 +103,12 @@ impl RootfsRecord {
 
     #[cfg(test)]
     pub(crate) fn create_for_test(
-        store: &Store,
+        store: &ImageStore,
         id: &str,
         reference: &crate::Reference,
         platform: &wire::Platform,
     ) -> PathBuf {
-        let image = store.find(reference, platform).unwrap().unwrap();
+        let image = store.find_image(reference, platform).unwrap().unwrap();
         let path = store.root().join("roots").join(id);
         fs::create_dir(&path).unwrap();
         let record = Self { manifest: image.manifest, layers: image.layers };
@@ -122,7 +122,7 @@ impl RootfsRecord {
 ///
 /// `helper` is the path of `nomadd-image`, used for copying. If `layer_mode` is `Copy`, no overlay is attempted.
 pub fn create(
-    store: &Store,
+    store: &ImageStore,
     id: &str,
     image: &Image,
     helper: &Path,
@@ -165,7 +165,7 @@ fn assemble(directory: &Path, image: &Image, helper: &Path, layer_mode: LayerMod
 }
 
 /// Removes the root of a finished container and updates its image's last use. A missing root is not an error.
-pub fn release(store: &Store, id: &str) -> Result<(), RootfsError> {
+pub fn release(store: &ImageStore, id: &str) -> Result<(), RootfsError> {
     let directory = rootfs_directory(store, id)?;
     let root = directory.join("root");
     unmount(&root)?;
@@ -178,17 +178,17 @@ pub fn release(store: &Store, id: &str) -> Result<(), RootfsError> {
 }
 
 /// Returns the directory that holds a container's root and its other files.
-pub fn container_directory(store: &Store, id: &str) -> Result<PathBuf, RootfsError> {
+pub fn container_directory(store: &ImageStore, id: &str) -> Result<PathBuf, RootfsError> {
     rootfs_directory(store, id)
 }
 
 /// Lists the IDs of all roots.
-pub fn list(store: &Store) -> Vec<String> {
+pub fn list(store: &ImageStore) -> Vec<String> {
     let entries = fs::read_dir(store.root().join("roots")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-fn rootfs_directory(store: &Store, id: &str) -> Result<PathBuf, RootfsError> {
+fn rootfs_directory(store: &ImageStore, id: &str) -> Result<PathBuf, RootfsError> {
     if matches!(id, "" | "." | "..") || id.len() > MAX_ID_BYTES || id.contains(['/', '\0']) {
         return Err(RootfsError::InvalidId(id.chars().take(100).collect()));
     }
@@ -237,7 +237,7 @@ fn mount_overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::R
 fn copy_layers(image: &Image, helper: &Path, to: &Path) -> Result<(), String> {
     let request = wire::CopyRequest { layers: image.layer_dirs.clone(), to: to.to_owned() };
     let request = serde_json::to_string(&request).map_err(|error| error.to_string())?;
-    let mut command = crate::locate::command(helper);
+    let mut command = crate::locate::helper_command(helper);
     command.arg("copy").arg(request).stdin(Stdio::null());
     let output = command.output().map_err(|error| format!("cannot run {}: {error}", helper.display()))?;
     match output.status.success() {
@@ -277,7 +277,7 @@ mod tests {
         while path.as_os_str().len() < 3850 {
             path.push("d".repeat(100));
         }
-        let store = Store::open(path).unwrap();
+        let store = ImageStore::open(path).unwrap();
         // With the 4095-byte path limit, the directory can be created but no file in it.
         let id = "a".repeat(4090 - store.root().join("roots/").as_os_str().len());
         let (layers, layer_dirs, config) = (Vec::new(), Vec::new(), ImageConfig::default());

@@ -36,7 +36,7 @@ const MANAGED_DIRECTORIES: [&str; 6] = ["layers", "blobs", "names", "locks", "tm
 
 /// A handle to an image store. Clones refer to the same store.
 #[derive(Debug, Clone)]
-pub struct Store {
+pub struct ImageStore {
     root: PathBuf,
     boot_id: String,
 }
@@ -121,7 +121,7 @@ fn touch(name_path: &Path) {
     }
 }
 
-impl Store {
+impl ImageStore {
     /// Opens or creates a store. Data left incomplete by a power failure or a killed helper is moved to the trash
     /// (renamed aside in `tmp`) and deleted on a background thread, which may take minutes.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, StoreError> {
@@ -303,7 +303,7 @@ impl Store {
     }
 
     /// Points a name at an image, replacing any previous target.
-    pub fn put_name(
+    pub fn put_name_record(
         &self,
         reference: &Reference,
         manifest: Digest,
@@ -320,14 +320,14 @@ impl Store {
     }
 
     /// Returns the stored record of a name.
-    pub fn read_name(&self, reference: &Reference) -> Option<NameRecord> {
+    pub fn read_name_record(&self, reference: &Reference) -> Option<NameRecord> {
         let text = files::read(&self.name_path(reference), 64 << 10).ok()?;
         serde_json::from_slice(&text).ok().filter(|record: &NameRecord| record.name == reference.to_string())
     }
 
     /// Returns the image with this name if it is complete, and updates its last use.
-    pub fn find(&self, reference: &Reference, platform: &Platform) -> Result<Option<Image>, ImageError> {
-        let Some(record) = self.read_name(reference) else { return Ok(None) };
+    pub fn find_image(&self, reference: &Reference, platform: &Platform) -> Result<Option<Image>, ImageError> {
+        let Some(record) = self.read_name_record(reference) else { return Ok(None) };
         let found = self.image(&record.manifest, platform)?;
         if found.is_some() {
             touch(&self.name_path(reference));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     /// Puts an image of one layer into a store.
-    fn add_image(store: &Store, name: &str, bytes: u64) -> (Reference, Digest) {
+    fn add_image(store: &ImageStore, name: &str, bytes: u64) -> (Reference, Digest) {
         let layer = Digest::compute(name.as_bytes());
         fs::write(store.begin_layer(&layer).unwrap().join("file"), name).unwrap();
         store.finish_layer(&layer, bytes, 1).unwrap();
@@ -376,20 +376,20 @@ mod tests {
             "layers": [{"mediaType": "x.tar", "digest": layer, "size": 1}]});
         let manifest = store.put_blob(manifest.to_string().as_bytes()).unwrap();
         let reference = Reference::parse(name).unwrap();
-        store.put_name(&reference, manifest, None).unwrap();
+        store.put_name_record(&reference, manifest, None).unwrap();
         (reference, layer)
     }
 
     #[test]
     fn image_is_found_only_while_complete() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let (reference, layer) = add_image(&store, "a", 1);
-        let image = store.find(&reference, &amd64()).unwrap().unwrap();
+        let image = store.find_image(&reference, &amd64()).unwrap().unwrap();
         assert_eq!((image.layers, image.layer_dirs), (vec![layer], vec![store.layer_dir(&layer)]));
-        assert_eq!(store.find(&Reference::parse("b").unwrap(), &amd64()).unwrap(), None);
+        assert_eq!(store.find_image(&Reference::parse("b").unwrap(), &amd64()).unwrap(), None);
         fs::remove_file(store.layer_path(&layer).join("about.json")).unwrap();
-        assert_eq!(store.find(&reference, &amd64()).unwrap(), None);
+        assert_eq!(store.find_image(&reference, &amd64()).unwrap(), None);
     }
 
     #[test]
@@ -398,12 +398,12 @@ mod tests {
         let (foreign, unmanaged) = (directory.path().join("tmp"), directory.path().join("lost+found"));
         fs::create_dir(&foreign).unwrap();
         fs::write(foreign.join("photo"), "x").unwrap();
-        assert!(matches!(Store::open(directory.path()), Err(StoreError::ForeignFiles(path)) if path == foreign));
+        assert!(matches!(ImageStore::open(directory.path()), Err(StoreError::ForeignFiles(path)) if path == foreign));
         assert!(foreign.join("photo").exists());
         // Entries outside the managed directories are allowed, as on a dedicated disk.
         fs::rename(&foreign, &unmanaged).unwrap();
-        Store::open(directory.path()).unwrap();
-        Store::open(directory.path()).unwrap();
+        ImageStore::open(directory.path()).unwrap();
+        ImageStore::open(directory.path()).unwrap();
         assert!(unmanaged.join("photo").exists());
     }
 
@@ -411,7 +411,7 @@ mod tests {
     fn torn_and_partial_layers_are_removed_at_the_next_start() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
-        let mut store = Store::open(&root).unwrap();
+        let mut store = ImageStore::open(&root).unwrap();
         store.boot_id = "an earlier boot".to_owned();
         let (torn, torn_layer) = add_image(&store, "torn", 1);
         let (synced, synced_layer) = add_image(&store, "whole", 1);
@@ -419,22 +419,22 @@ mod tests {
         store.begin_layer(&Digest::compute(b"unfinished")).unwrap();
         // Nothing is removed while a helper holds the store.
         let store_lock = store.lock_shared().unwrap();
-        let store = Store::open(&root).unwrap();
-        assert!(store.find(&torn, &amd64()).unwrap().is_some());
+        let store = ImageStore::open(&root).unwrap();
+        assert!(store.find_image(&torn, &amd64()).unwrap().is_some());
         drop(store_lock);
-        let store = Store::open(&root).unwrap();
+        let store = ImageStore::open(&root).unwrap();
         // The background removal releases the store lock when it is done.
         rustix::fs::flock(store.open_lock_file("lock").unwrap(), FlockOperation::LockExclusive).unwrap();
-        assert_eq!(store.find(&torn, &amd64()).unwrap(), None);
+        assert_eq!(store.find_image(&torn, &amd64()).unwrap(), None);
         assert!(!store.layer_path(&torn_layer).exists());
-        assert!(store.find(&synced, &amd64()).unwrap().is_some());
+        assert!(store.find_image(&synced, &amd64()).unwrap().is_some());
         assert_eq!(fs::read_dir(root.join("tmp")).unwrap().count(), 0);
     }
 
     #[test]
     fn unused_images_are_removed_after_the_delay_or_oldest_first_above_the_size_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let now = SystemTime::now();
         let images = ["a", "b", "c"].map(|name| add_image(&store, name, 100));
         let rootfs_record = crate::rootfs::RootfsRecord::create_for_test(&store, "task", &images[0].0, &amd64());
@@ -463,7 +463,7 @@ mod tests {
     #[test]
     fn store_users_do_not_wait_for_layer_removal() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let (_, layer) = add_image(&store, "a", 1);
         let policy = GcPolicy { delay: Some(Duration::ZERO), max_bytes: None };
         let (_, trash, _store_lock) = store.unlink_garbage(&policy, SystemTime::now()).unwrap().unwrap();
@@ -482,7 +482,7 @@ mod tests {
     #[test]
     fn partial_layers_block_nothing_while_they_await_removal() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let layer = Digest::compute(b"unfinished");
         fs::write(store.begin_layer(&layer).unwrap().join("file"), "x").unwrap();
         let trash = store.trash_partial_layers();
@@ -497,10 +497,10 @@ mod tests {
     fn nothing_is_removed_while_store_records_are_unreadable() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
-        let store = Store::open(&root).unwrap();
+        let store = ImageStore::open(&root).unwrap();
         let (reference, layer) = add_image(&store, "a", 1);
         let record = crate::rootfs::RootfsRecord::create_for_test(&store, "task", &reference, &amd64());
-        let manifest = store.blob_path(&store.read_name(&reference).unwrap().manifest);
+        let manifest = store.blob_path(&store.read_name_record(&reference).unwrap().manifest);
         let (metadata, backup) = (store.layer_path(&layer).join("about.json"), directory.path().join("aside"));
         let policy = GcPolicy { delay: Some(Duration::ZERO), max_bytes: None };
         for path in [record, store.name_path(&reference), manifest, metadata.clone()] {
@@ -508,19 +508,19 @@ mod tests {
             // A symlink loop exists but cannot be opened.
             std::os::unix::fs::symlink(&path, &path).unwrap();
             if path == metadata {
-                Store::open(&root).unwrap();
+                ImageStore::open(&root).unwrap();
             } else {
                 assert!(store.collect_garbage(&policy, SystemTime::now()).is_err(), "{}", path.display());
             }
             fs::rename(&backup, &path).unwrap();
-            assert!(store.find(&reference, &amd64()).unwrap().is_some(), "{}", path.display());
+            assert!(store.find_image(&reference, &amd64()).unwrap().is_some(), "{}", path.display());
         }
     }
 
     #[test]
     fn gc_delay_counts_from_the_release_of_the_last_rootfs() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let (reference, layer) = add_image(&store, "a", 1);
         crate::rootfs::RootfsRecord::create_for_test(&store, "task", &reference, &amd64());
         let name_file = File::options().write(true).open(store.name_path(&reference)).unwrap();

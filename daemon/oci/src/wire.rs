@@ -77,7 +77,7 @@ pub struct Credentials {
 
 /// The connection settings for a registry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RegistryAccess {
+pub struct RegistryConnectionSettings {
     /// Registries for which plain HTTP and unverified certificates are allowed: `HOST`, `HOST:PORT` or `ADDRESS/BITS`.
     pub insecure: Vec<String>,
     /// Directories with a subdirectory `HOST[:PORT]` of certificates for each registry.
@@ -123,7 +123,7 @@ pub enum Request {
         /// The sources of credentials.
         credentials: Credentials,
         /// The connection settings.
-        access: RegistryAccess,
+        access: RegistryConnectionSettings,
         /// The time without data after which the pull fails, in milliseconds.
         #[serde(rename = "patience_ms")]
         idle_timeout_ms: u64,
@@ -170,7 +170,7 @@ pub enum Recoverability {
 
 /// An event from the helper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Event {
+pub enum HelperEvent {
     /// The pull's progress.
     Progress(Progress),
     /// The image is in the store.

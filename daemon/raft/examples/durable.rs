@@ -13,12 +13,12 @@ use nomadd_state::{Command, NamespaceUpsert};
 
 fn config(directory: &Path, durability: Durability) -> Config {
     let server = Server { name: "bench.global".into(), address: "127.0.0.1:4647".into() };
-    let mut config = Config::new(directory.to_owned(), server, durability, Runtime::real(2));
+    let mut config = Config::new(directory.to_owned(), server, durability, Runtime::with_blocking_threads(2));
     config.limits.min_free_bytes = 0;
     config
 }
 
-fn upsert(number: u64, size: usize) -> Command {
+fn upsert_namespace(number: u64, size: usize) -> Command {
     let namespace =
         Namespace { name: format!("n{}", number % 1000), description: "x".repeat(size), ..Namespace::default() };
     Command::NamespaceUpsert(NamespaceUpsert { namespaces: vec![namespace] })
@@ -35,7 +35,7 @@ async fn measure(raft: &Raft, in_flight: u64, size: usize) -> anyhow::Result<()>
             let mut number = proposer_index;
             while started_at.elapsed() < duration {
                 let start = Instant::now();
-                raft.propose(upsert(number, size)).await?;
+                raft.propose(upsert_namespace(number, size)).await?;
                 latencies.push(start.elapsed());
                 number += in_flight;
             }
@@ -63,7 +63,7 @@ async fn main() -> anyhow::Result<()> {
         let (raft, _) = Raft::open(config(&directory, durability)).await?;
         println!("{durability:?}: new directory opened in {:.1?}", start.elapsed());
         for number in 0..1000 {
-            raft.propose(upsert(number, 1024)).await?;
+            raft.propose(upsert_namespace(number, 1024)).await?;
         }
         let start = Instant::now();
         raft.shutdown().await;

@@ -12,9 +12,9 @@ use nomadd_model::Time;
 use nomadd_state::{CommandSet, State, snapshot};
 use serde::{Deserialize, Serialize};
 
+use crate::disk_space::ByteSize;
 use crate::error::SnapshotError;
-use crate::membership::StoredServers;
-use crate::space::ByteSize;
+use crate::membership::SerializedMembership;
 
 const MAGIC: [u8; 7] = *b"nomaddS";
 /// The format this release writes.
@@ -45,7 +45,7 @@ pub struct SnapshotHeader {
     #[serde(rename = "membership_at")]
     pub(crate) membership_index_and_term: Option<(u64, u64)>,
     #[serde(default)]
-    pub(crate) servers: StoredServers,
+    pub(crate) servers: SerializedMembership,
 }
 
 /// The result of verifying a snapshot file.
@@ -282,10 +282,10 @@ impl Read for BodyReader<'_, '_> {
 /// Reads a whole snapshot. Fails unless all checksums match and this server supports the snapshot's command set.
 pub(crate) fn read(
     reader: &mut dyn Read,
-    max: u64,
+    max_bytes: u64,
     supported: CommandSet,
 ) -> Result<(SnapshotHeader, State), SnapshotError> {
-    let mut source = SnapshotReader::new(reader, max);
+    let mut source = SnapshotReader::new(reader, max_bytes);
     let header = source.read_header()?;
     let mut failure = None;
     let (scratch, chunk) = (Vec::new(), Vec::new());

@@ -18,14 +18,14 @@ use crate::disk::{Durability, RealDisk};
 use crate::frame;
 use crate::fsm;
 use crate::log::record;
-use crate::log::segments::{Change, Segments};
-use crate::membership::{Server, ServerId, StoredServers};
+use crate::log::segments::{LogChange, Segments};
+use crate::membership::{SerializedMembership, Server, ServerId};
 use crate::restore::RestoreChunk;
 use crate::testing::TempDir;
 use crate::types::{Entry, LogId, Membership, Payload, Proposal, Vote, log_id};
 use crate::wire::{
     AppendHeader, AppendResponse, ControlMessage, ControlResponse, Header, RejectReason, Rejection, Reply,
-    SnapshotChunk, SnapshotChunkResponse, WireVote, WireVoteRequest, WireVoteResponse, read_append, write_append,
+    SnapshotChunk, SnapshotChunkResponse, WireVote, WireVoteRequest, WireVoteResponse, decode_append, write_append,
 };
 
 fn server_id(number: u8) -> ServerId {
@@ -48,14 +48,14 @@ enum EntryContent {
     Blank,
     Command(Time, Box<Command>),
     RestoreChunk(Vec<u8>),
-    Servers(StoredServers),
+    Servers(SerializedMembership),
 }
 
 fn entry_content(entry: &Entry) -> (LogId, EntryContent) {
     let content = match &entry.payload {
         EntryPayload::Blank => EntryContent::Blank,
         EntryPayload::Membership(membership) => EntryContent::Servers(membership.into()),
-        EntryPayload::Normal(proposal) => match RestoreChunk::decode(&proposal.stored).unwrap() {
+        EntryPayload::Normal(proposal) => match RestoreChunk::decode(&proposal.encoded).unwrap() {
             Some(chunk) => EntryContent::RestoreChunk(chunk.encode(Time(11)).unwrap()),
             None => {
                 let (now, command) = fsm::decode_command(proposal, CommandSet::CURRENT).unwrap();
@@ -75,8 +75,8 @@ fn entries() -> Vec<Entry> {
     let payloads: [Payload; 4] = [
         EntryPayload::Membership(membership()),
         EntryPayload::Blank,
-        EntryPayload::Normal(Proposal::from_stored(encoded_command.into())),
-        EntryPayload::Normal(Proposal::from_stored(encoded_restore_chunk.into())),
+        EntryPayload::Normal(Proposal::from_encoded(encoded_command.into())),
+        EntryPayload::Normal(Proposal::from_encoded(encoded_restore_chunk.into())),
     ];
     payloads
         .into_iter()
@@ -100,15 +100,15 @@ fn open_segments(directory: &Path) -> (Segments, crate::log::segments::LogConten
 fn write_log(_: &LogContent) -> Vec<u8> {
     let temp_dir = TempDir::new("compat");
     let (mut segments, _) = open_segments(&temp_dir.0);
-    let change = |entry: &Entry| Change::Entry(record::encode_entry(entry).unwrap());
+    let change = |entry: &Entry| LogChange::Entry(record::encode_entry(entry).unwrap());
     // The last two entries are written, truncated and written again.
-    let mut changes = vec![Change::Vote(Vote::new(1, server_id(2)))];
+    let mut changes = vec![LogChange::Vote(Vote::new(1, server_id(2)))];
     changes.extend(entries().iter().map(change));
-    changes.push(Change::Vote(Vote::new_committed(2, server_id(1))));
+    changes.push(LogChange::Vote(Vote::new_committed(2, server_id(1))));
     segments.write(&changes).unwrap();
-    let mut changes = vec![Change::Truncate { retained_count: 2, last: Some(log_id(2, 1)) }];
+    let mut changes = vec![LogChange::Truncate { retained_count: 2, last: Some(log_id(2, 1)) }];
     changes.extend(entries()[2..].iter().map(change));
-    changes.push(Change::Committed(log_id(2, 1)));
+    changes.push(LogChange::Committed(log_id(2, 1)));
     segments.write(&changes).unwrap();
     drop(segments);
     let mut bytes = std::fs::read(temp_dir.0.join("0000000001.log")).unwrap();
@@ -163,7 +163,7 @@ fn check_messages(golden: &mut GoldenFiles) {
     };
     let append = write_append(&append, &entries()).unwrap();
     golden.check("append", &[append], Clone::clone, |bytes| {
-        let (header, entries) = read_append(bytes).unwrap();
+        let (header, entries) = decode_append(bytes).unwrap();
         write_append(&header, &entries).unwrap()
     });
     check_encoded(

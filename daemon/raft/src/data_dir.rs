@@ -51,7 +51,7 @@ pub(crate) struct DataDir {
     /// The id of the server that owns it.
     pub(crate) server_id: ServerId,
     path: PathBuf,
-    was_member: bool,
+    log_held_entries: bool,
     _lock: Option<File>,
 }
 
@@ -100,9 +100,9 @@ impl DataDir {
             write_atomic(disk, &version_path, &bytes).map_err(io_error("write", &version_path))?;
             initial_id
         };
-        let was_member = names.iter().any(|name| name == MEMBER_FILE);
+        let log_held_entries = names.iter().any(|name| name == MEMBER_FILE);
         let (log, snapshots) = (path.join("log"), path.join("snapshots"));
-        Ok(Self { log, snapshots, server_id, path: path.to_owned(), was_member, _lock: lock })
+        Ok(Self { log, snapshots, server_id, path: path.to_owned(), log_held_entries, _lock: lock })
     }
 
     /// The directory's path.
@@ -110,14 +110,14 @@ impl DataDir {
         &self.path
     }
     /// Whether its log ever held an entry.
-    pub(crate) const fn was_member(&self) -> bool {
-        self.was_member
+    pub(crate) const fn log_held_entries(&self) -> bool {
+        self.log_held_entries
     }
     /// Records that the log has held an entry.
-    pub(crate) fn mark_member(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        if !self.was_member {
+    pub(crate) fn mark_log_held_entries(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        if !self.log_held_entries {
             write_atomic(disk, &self.path.join(MEMBER_FILE), b"the log of this directory held entries\n")?;
-            self.was_member = true;
+            self.log_held_entries = true;
         }
         Ok(())
     }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use nomadd_state::CommandSet;
 
 use crate::data_dir::recovery_advice;
+use crate::disk_space::ByteSize;
 use crate::log::LogError;
 use crate::membership::{Server, ServerId};
-use crate::space::ByteSize;
 
 /// An error opening a Raft node.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +81,7 @@ pub enum OpenError {
     },
     /// Acknowledged entries are gone.
     #[error(
-        "the log on the disk ends at entry {found}, but entry {applied} was acknowledged: the disk lost synced data; {}",
+        "the log on the disk ends at entry {found}, but entry {acknowledged} was acknowledged: the disk lost synced data; {}",
         recovery_advice(log)
     )]
     EntriesLost {
@@ -90,7 +90,7 @@ pub enum OpenError {
         /// The last entry found.
         found: u64,
         /// The last entry acknowledged.
-        applied: u64,
+        acknowledged: u64,
     },
     /// The log of a server that was a member is empty.
     #[error(
@@ -370,4 +370,7 @@ pub enum SnapshotError {
     /// Raft could not restart with the restored state.
     #[error("the restored state could not be started: {0}")]
     Start(String),
+    /// The thread that writes or decodes the snapshot did not finish, as during a shutdown.
+    #[error("the snapshot operation was interrupted: {0}")]
+    Interrupted(String),
 }

@@ -24,7 +24,7 @@ use openraft::EntryPayload;
 use openraft::storage::ApplyResponder;
 use tokio::sync::{broadcast, oneshot, watch};
 
-use crate::restore::{ApplyError, ChunkOutcome, RestoreChunk, Spool};
+use crate::restore::{ApplyError, ChunkOutcome, RestoreChunk, RestoreSpool};
 use crate::snapshots::Snapshots;
 use crate::types::{Entry, LogId, Proposal, RaftTypes, StoredMembership};
 use crate::watch::Watchers;
@@ -81,7 +81,7 @@ pub(crate) struct PublishedState {
     /// The id of the last restore completed through the log.
     pub(crate) last_restore_id: AtomicU64,
     /// The decoded state of a restore that this server is proposing, which saves decoding its own chunks.
-    pub(crate) prepared_restore: Mutex<Option<(u64, State)>>,
+    pub(crate) decoded_restore_state: Mutex<Option<(u64, State)>>,
 }
 
 impl PublishedState {
@@ -93,16 +93,16 @@ impl PublishedState {
             events: broadcast::Sender::new(EVENT_CHANNEL_CAPACITY),
             halt_reason: OnceLock::new(),
             last_restore_id: AtomicU64::new(0),
-            prepared_restore: Mutex::default(),
+            decoded_restore_state: Mutex::default(),
         }
     }
     /// Stores or clears the state of a restore that this server is proposing.
-    pub(crate) fn set_prepared_restore(&self, prepared: Option<(u64, State)>) {
-        *self.prepared_restore.lock().unwrap_or_else(PoisonError::into_inner) = prepared;
+    pub(crate) fn set_decoded_restore_state(&self, prepared: Option<(u64, State)>) {
+        *self.decoded_restore_state.lock().unwrap_or_else(PoisonError::into_inner) = prepared;
     }
     /// Takes the decoded state of a restore, if this server has it.
-    fn take_prepared_restore(&self, restore_id: u64) -> Option<State> {
-        let mut prepared = self.prepared_restore.lock().unwrap_or_else(PoisonError::into_inner);
+    fn take_decoded_restore_state(&self, restore_id: u64) -> Option<State> {
+        let mut prepared = self.decoded_restore_state.lock().unwrap_or_else(PoisonError::into_inner);
         prepared.take_if(|(id, _)| *id == restore_id).map(|(_, state)| state)
     }
     /// Converts a Raft index into the state index that other crates use.
@@ -139,7 +139,7 @@ pub(crate) struct Fsm {
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) clock: Clock,
     /// Whether blocking work runs on the calling thread, as in deterministic tests.
-    pub(crate) inline: bool,
+    pub(crate) runs_on_calling_thread: bool,
     worker: Worker,
     /// The receiver of this channel learns when openraft has dropped all its handles.
     _drop_guard: Option<tokio::sync::mpsc::Sender<()>>,
@@ -169,22 +169,22 @@ impl Fsm {
         published: Arc<PublishedState>,
         snapshots: Arc<Snapshots>,
         clock: Clock,
-        inline: bool,
+        runs_on_calling_thread: bool,
     ) -> io::Result<Self> {
         let applier = Applier {
             state: State::clone(&published.applied.load().state),
             published: Arc::clone(&published),
-            restore_spool: Spool::new(&snapshots),
+            restore_spool: RestoreSpool::new(&snapshots),
             command_set: snapshots.command_set(),
         };
-        let worker = if inline {
+        let worker = if runs_on_calling_thread {
             Worker::Inline(Arc::new(Mutex::new(applier)))
         } else {
             let (sender, queue) = mpsc::sync_channel(4);
             std::thread::Builder::new().name("raft-apply".into()).spawn(move || applier.run(&queue))?;
             Worker::Thread(sender)
         };
-        Ok(Self { published, snapshots, clock, inline, worker, _drop_guard: None })
+        Ok(Self { published, snapshots, clock, runs_on_calling_thread, worker, _drop_guard: None })
     }
     /// A handle for openraft. It and its clones hold `drop_guard`.
     pub(crate) fn with_drop_guard(&self, drop_guard: tokio::sync::mpsc::Sender<()>) -> Self {
@@ -236,7 +236,7 @@ struct Applier {
     state: State,
     published: Arc<PublishedState>,
     /// Collects the chunks of a restore.
-    restore_spool: Spool,
+    restore_spool: RestoreSpool,
     command_set: CommandSet,
 }
 
@@ -308,8 +308,8 @@ impl Applier {
                         let applied = self.state.apply(index, now, command);
                         if subscribers == Subscribers::Present {
                             changes.extend(applied.changes);
-                            if !applied.events.is_empty() || !applied.node_updates.is_empty() {
-                                let (events, node_updates) = (applied.events.into(), applied.node_updates.into());
+                            if !applied.events.is_empty() || !applied.node_notifications.is_empty() {
+                                let (events, node_updates) = (applied.events.into(), applied.node_notifications.into());
                                 notifications.push(AppliedEntry { index, events, node_updates, state_replaced: false });
                             }
                         }
@@ -356,14 +356,14 @@ impl Applier {
 
     /// Decodes an entry, and applies a restore chunk at once. Returns `None` for a chunk of a restore that has ended.
     fn decode_entry(&mut self, raft_index: u64, proposal: &Proposal) -> Result<Option<DecodedEntry>, ApplyError> {
-        let Some(chunk) = RestoreChunk::decode(&proposal.stored).map_err(ApplyError::Unreadable)? else {
+        let Some(chunk) = RestoreChunk::decode(&proposal.encoded).map_err(ApplyError::Unreadable)? else {
             let (now, command) = decode_command(proposal, self.command_set).map_err(ApplyError::Unreadable)?;
             return Ok(Some(DecodedEntry::Command(now, command)));
         };
         Ok(
             match self
                 .restore_spool
-                .apply_chunk(chunk, |restore_id| self.published.take_prepared_restore(restore_id))?
+                .apply_chunk(chunk, |restore_id| self.published.take_decoded_restore_state(restore_id))?
             {
                 ChunkOutcome::Aborted => None,
                 ChunkOutcome::Incomplete => Some(DecodedEntry::RestoreChunk),
@@ -397,7 +397,7 @@ pub(crate) fn decode_command(proposal: &Proposal, supported: CommandSet) -> Resu
     if let Some(decoded) = proposal.take_decoded() {
         return Ok(decoded);
     }
-    let (now, command) = proposal.stored.split_first_chunk::<8>().ok_or("it is too short")?;
+    let (now, command) = proposal.encoded.split_first_chunk::<8>().ok_or("it is too short")?;
     let command = Command::decode(command).map_err(|error| nomadd_text::error_chain(&error))?;
     match command.required_set() {
         needed if needed > supported => {
@@ -447,7 +447,7 @@ mod tests {
             let node = Arc::new(Node { id: NodeId([index; 16]), ..Node::default() });
             let command = Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() });
             let stored = encode_command(Time(1), &command).unwrap();
-            let payload = EntryPayload::Normal(Proposal::from_stored(stored.into()));
+            let payload = EntryPayload::Normal(Proposal::from_encoded(stored.into()));
             let entry = Entry { log_id: log_id(1, index.into()), payload };
             fsm.replay(vec![entry], subscribers).await.unwrap();
         }
@@ -464,7 +464,7 @@ mod tests {
         let mut applier = Applier {
             state: State::new(),
             published: Arc::clone(&published),
-            restore_spool: Spool::new(&snapshots),
+            restore_spool: RestoreSpool::new(&snapshots),
             command_set: CommandSet::CURRENT,
         };
         let mut large_state = State::new();
@@ -477,7 +477,7 @@ mod tests {
         let chunks: Vec<RestoreChunk> = restore::split_into_chunks(7, &saved).collect();
         let mut apply_chunk = |chunk: &RestoreChunk| {
             let stored = chunk.encode(Time(1)).unwrap();
-            let is_accepted = applier.decode_entry(1, &Proposal::from_stored(stored.into())).unwrap().is_some();
+            let is_accepted = applier.decode_entry(1, &Proposal::from_encoded(stored.into())).unwrap().is_some();
             (is_accepted, applier.restore_spool.is_in_progress())
         };
         assert_eq!(apply_chunk(&chunks[0]), (true, true));

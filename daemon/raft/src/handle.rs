@@ -30,13 +30,13 @@ use crate::archive::{self, SnapshotHeader};
 use crate::async_runtime;
 use crate::config::{Config, Limits};
 use crate::data_dir::{DataDir, LockMode};
+use crate::disk_space::{ByteSize, SpaceMonitor, WritePriority};
 use crate::error::{Leader, OpenError, ProposeError, SnapshotError};
 use crate::fsm::{AppliedEntry, Fsm, PublishedState, encode_command};
 use crate::membership::{Configuration, Member, Server, ServerId};
 use crate::node::{NodeRequest, RaftNode};
 use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, Snapshots};
-use crate::space::{ByteSize, SpaceMonitor, WritePriority};
 use crate::types::{Proposal, RaftTypes};
 use crate::watch::Watcher;
 
@@ -233,13 +233,13 @@ impl Raft {
             return Err(ProposeError::CommandSetNotEnabled { needed, enabled });
         }
         inner.free_space_monitor.require_space(WritePriority::for_command(&command), now)?;
-        let stored =
+        let encoded =
             encode_command(now, &command).map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
-        if stored.len() as u64 > inner.limits.max_entry_bytes {
-            let (size, max) = (ByteSize(stored.len() as u64), ByteSize(inner.limits.max_entry_bytes));
+        if encoded.len() as u64 > inner.limits.max_entry_bytes {
+            let (size, max) = (ByteSize(encoded.len() as u64), ByteSize(inner.limits.max_entry_bytes));
             return Err(ProposeError::TooLarge { size, max });
         }
-        Ok(Proposal::new(stored.into(), now, command))
+        Ok(Proposal::new(encoded.into(), now, command))
     }
 
     /// Submits a proposal. The returned future resolves when it has been applied.
@@ -248,7 +248,7 @@ impl Raft {
         proposal: Proposal,
     ) -> Result<impl Future<Output = Result<CommitResult, ProposeError>> + use<>, ProposeError> {
         let inner = &self.0;
-        let permits = (1 + proposal.stored.len() / PERMIT_BYTES)
+        let permits = (1 + proposal.encoded.len() / PERMIT_BYTES)
             .min(inner.limits.max_in_flight_bytes / PERMIT_BYTES)
             .max(1) as u32;
         let permit = match Arc::clone(&inner.in_flight).try_acquire_many_owned(permits) {
@@ -416,7 +416,7 @@ impl Raft {
             archive::write(&applied.state, &header, &mut out)?;
             Ok(header)
         });
-        written.await.map_err(|error| SnapshotError::Start(error.to_string()))?
+        written.await.map_err(|error| SnapshotError::Interrupted(error.to_string()))?
     }
 
     /// Writes a snapshot into the data directory and returns its index.

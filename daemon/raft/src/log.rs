@@ -30,7 +30,7 @@ use crate::types::{Entry, LogId, RaftTypes, StoredMembership, Vote};
 pub use check::{SegmentStats, check_segment};
 use record::StoredEntry;
 pub use segments::LogError;
-use segments::{Change, EntryPosition, LogContents, SegmentFile, Segments};
+use segments::{EntryPosition, LogChange, LogContents, SegmentFile, Segments};
 pub(crate) use synced::LastSynced;
 
 /// Entries less than this many bytes apart are fetched in one read.
@@ -155,16 +155,16 @@ impl Log {
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
-        (salt, segment_bytes): (u32, u64),
+        (checksum_salt, segment_bytes): (u32, u64),
         published_state: Arc<PublishedState>,
         growth_notify: (Arc<Notify>, u64),
         inline: bool,
         last_synced: LastSynced,
     ) -> Result<(Self, WriterHandle, LogSummary), LogError> {
-        let (segments, contents) = Segments::open(disk, directory, salt, segment_bytes)?;
+        let (segments, contents) = Segments::open(disk, directory, checksum_salt, segment_bytes)?;
         let last_log_id = contents.last();
         let first_index = contents.first_index();
-        let LogContents { vote, committed, previous: log_id_before_first, positions, memberships, torn_bytes } =
+        let LogContents { vote, committed, before_first: log_id_before_first, positions, memberships, torn_bytes } =
             contents;
         let summary = LogSummary {
             log_id_before_first,
@@ -411,22 +411,22 @@ impl LogShared {
     fn process_requests(&self, segments: &mut Segments, requests: Vec<WriteRequest>, committed: Option<LogId>) {
         let mut changes = Vec::new();
         let mut completions = Vec::new();
-        changes.extend(committed.map(Change::Committed));
+        changes.extend(committed.map(LogChange::Committed));
         for request in requests {
             match request {
                 WriteRequest::Append { entries, done } => {
-                    changes.extend(entries.into_iter().map(Change::Entry));
+                    changes.extend(entries.into_iter().map(LogChange::Entry));
                     completions.push(Completion::Flushed(done));
                 }
                 WriteRequest::Vote { vote, done } => {
-                    changes.push(Change::Vote(vote));
+                    changes.push(LogChange::Vote(vote));
                     completions.push(Completion::Sender(done));
                 }
                 WriteRequest::Truncate { retained_count, last, done } => {
                     // Truncation changes positions, so flush the earlier requests first.
                     self.write(segments, &mut changes, &mut completions);
                     self.last_synced.lower_to(last);
-                    changes.push(Change::Truncate { retained_count, last });
+                    changes.push(LogChange::Truncate { retained_count, last });
                     completions.push(Completion::Sender(done));
                     self.write(segments, &mut changes, &mut completions);
                     let mut view = lock(&self.view);
@@ -462,7 +462,7 @@ impl LogShared {
         self.failure.borrow().as_ref().map(|reason| io::Error::other(reason.to_string()))
     }
 
-    fn write(&self, segments: &mut Segments, changes: &mut Vec<Change>, completions: &mut Vec<Completion>) {
+    fn write(&self, segments: &mut Segments, changes: &mut Vec<LogChange>, completions: &mut Vec<Completion>) {
         if changes.is_empty() && completions.is_empty() {
             return;
         }

@@ -55,10 +55,10 @@ pub(crate) fn choose_successor(metrics: &RaftMetrics<RaftTypes>, local_id: Serve
         let contact = metrics.heartbeat.as_ref().and_then(|by_server| by_server.get(id).copied().flatten());
         contact.is_some_and(|instant| instant.into_inner().elapsed() < MAX_CONTACT_AGE)
     };
-    let matched =
+    let last_replicated =
         |id: &ServerId| metrics.replication.as_ref().and_then(|by_server| by_server.get(id).copied().flatten());
     let voters = metrics.membership_config.voter_ids().filter(|id| *id != local_id && is_in_contact(id));
-    voters.max_by_key(|id| (matched(id), *id > local_id, Reverse(*id)))
+    voters.max_by_key(|id| (last_replicated(id), *id > local_id, Reverse(*id)))
 }
 
 impl Raft {

@@ -58,14 +58,14 @@ pub struct Configuration {
 
 /// The stored form of a membership. It has more than one voter set only during joint consensus.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoredServers {
+pub(crate) struct SerializedMembership {
     #[serde(default)]
     voters: Vec<BTreeSet<ServerId>>,
     #[serde(default)]
     servers: BTreeMap<ServerId, Server>,
 }
 
-impl From<&Membership> for StoredServers {
+impl From<&Membership> for SerializedMembership {
     fn from(membership: &Membership) -> Self {
         Self {
             voters: membership.get_joint_config().clone(),
@@ -74,7 +74,7 @@ impl From<&Membership> for StoredServers {
     }
 }
 
-impl StoredServers {
+impl SerializedMembership {
     /// Converts to openraft's membership. Fails if a voter is not among the servers.
     pub(crate) fn into_membership(self) -> Result<Membership, String> {
         if self.voters.is_empty() && self.servers.is_empty() {

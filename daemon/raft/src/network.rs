@@ -181,8 +181,8 @@ impl Peer {
             stream,
             sequence,
             vote: (&vote).into(),
-            prev_log_id: wire::wire_id(prev_log_id),
-            leader_commit: wire::wire_id(leader_commit),
+            prev_log_id: wire::to_wire_log_id(prev_log_id),
+            leader_commit: wire::to_wire_log_id(leader_commit),
         };
         let request = wire::write_append(&header, &entries);
         drop(entries);
@@ -231,7 +231,7 @@ impl Peer {
         let wire_request = WireVoteRequest {
             header: self.shared.request_header(self.id),
             vote: (&request.vote).into(),
-            last_log_id: wire::wire_id(request.last_log_id),
+            last_log_id: wire::to_wire_log_id(request.last_log_id),
             is_leadership_transfer: request.leadership_transfer,
         };
         let rpc_error = |source| PeerError::Rpc { id: self.id, name: self.server().name, source }.to_openraft_error();
@@ -239,7 +239,7 @@ impl Peer {
         let response: WireVoteResponse =
             self.request(method, request, timeout).await.map_err(|error| error.to_openraft_error())?;
         let vote: Vote = response.vote.into();
-        Ok(VoteResponse::new(vote, wire::from_wire_id(response.last_log_id), response.granted))
+        Ok(VoteResponse::new(vote, wire::from_wire_log_id(response.last_log_id), response.granted))
     }
 
     /// Sends a control message and returns the response.
@@ -338,7 +338,7 @@ impl RaftNetworkV2<RaftTypes> for Peer {
             header: self.shared.request_header(self.id),
             vote: request.from_leader().into(),
             to: *request.to_node_id(),
-            last_log_id: wire::wire_id(request.last_log_id().copied()),
+            last_log_id: wire::to_wire_log_id(request.last_log_id().copied()),
         };
         let response =
             self.send_control(&message, option.hard_ttl()).await.map_err(|error| error.to_openraft_error())?;
@@ -346,7 +346,7 @@ impl RaftNetworkV2<RaftTypes> for Peer {
             None => Ok(()),
             Some(reason) => {
                 tracing::warn!(%reason, server = %response.name, "the leadership transfer failed");
-                let actual: Option<LogId> = wire::from_wire_id(response.last_log_id);
+                let actual: Option<LogId> = wire::from_wire_log_id(response.last_log_id);
                 Err(TransferLeaderError::LogNotFlushed { expected: request.last_log_id().copied(), actual })
             }
         })
@@ -360,7 +360,7 @@ impl RaftNetworkV2<RaftTypes> for Peer {
 /// The approximate size of an entry on the wire, in bytes.
 pub(crate) fn wire_size(payload: &EntryPayload<crate::types::Proposal, ServerId, Server>) -> u64 {
     match payload {
-        EntryPayload::Normal(proposal) => proposal.stored.len() as u64 + 32,
+        EntryPayload::Normal(proposal) => proposal.encoded.len() as u64 + 32,
         _ => 512,
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct RaftNode {
     pub(crate) fsm: Fsm,
     pub(crate) requests: mpsc::Receiver<NodeRequest>,
     /// The log's appended bytes when the last snapshot started.
-    appended_at_snapshot: u64,
+    appended_bytes_at_snapshot: u64,
     is_writing_snapshot: Arc<AtomicBool>,
     /// The durable end of the log.
     last_synced: LastSynced,
@@ -95,7 +95,7 @@ impl RaftNode {
             shared,
             fsm,
             requests,
-            appended_at_snapshot: 0,
+            appended_bytes_at_snapshot: 0,
             is_writing_snapshot: Arc::default(),
             last_synced: LastSynced::default(),
             is_member: false,
@@ -155,8 +155,8 @@ impl RaftNode {
                     let appended_bytes = running.as_ref().map_or(0, |active| active.core.log.appended_bytes());
                     let created = self.write_snapshot().await;
                     if let (Ok(_), Some(active)) = (&created, &running) {
-                        self.appended_at_snapshot = appended_bytes;
-                        self.after_snapshot(&active.core).await;
+                        self.appended_bytes_at_snapshot = appended_bytes;
+                        self.notify_snapshot_written(&active.core).await;
                     }
                     let _ignored = done.send(created);
                 }
@@ -243,7 +243,7 @@ impl RaftNode {
                     let previous_bytes = std::mem::replace(&mut appended_bytes, active.core.log.appended_bytes());
                     next_idle_check = Instant::now() + IDLE_INTERVAL;
                     // A few large entries take as long to replay as many small ones.
-                    let exceeds_byte_limit = appended_bytes.saturating_sub(self.appended_at_snapshot) >= self.config.limits.snapshot_bytes;
+                    let exceeds_byte_limit = appended_bytes.saturating_sub(self.appended_bytes_at_snapshot) >= self.config.limits.snapshot_bytes;
                     // A failed snapshot is retried at the regular interval.
                     if appended_bytes - previous_bytes < IDLE_BYTES && (exceeds_byte_limit || self.is_snapshot_due(last_attempt_index)) {
                         last_attempt_index = self.shared.published_state.applied_count();
@@ -253,10 +253,10 @@ impl RaftNode {
                         self.transfer_if_disk_full(&active.core).await;
                     }
                 }
-                () = self.shared.growth_notify.notified() => {
+                () = self.shared.log_growth_notify.notified() => {
                     let snapshot_size = self.shared.snapshots.newest().map_or(0, |file| file.size);
                     let limit = self.config.limits.snapshot_bytes.max(snapshot_size.saturating_mul(8));
-                    if active.core.log.appended_bytes().saturating_sub(self.appended_at_snapshot) >= limit {
+                    if active.core.log.appended_bytes().saturating_sub(self.appended_bytes_at_snapshot) >= limit {
                         self.compact(&active.core);
                     }
                 }

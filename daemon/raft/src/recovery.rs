@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, OpenMode, read_all, write_atomic};
 use crate::error::OpenError;
-use crate::membership::{Server, ServerId, StoredServers};
+use crate::membership::{SerializedMembership, Server, ServerId};
 use crate::types::{Entry, LogId, Membership, StoredMembership, log_id};
 
 const PEERS_FILE: &str = "peers.json";
@@ -102,7 +102,7 @@ struct RecoveredFile {
     #[serde(default)]
     #[serde(rename = "term")]
     last_covered_term: Option<u64>,
-    servers: StoredServers,
+    servers: SerializedMembership,
 }
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
@@ -154,7 +154,7 @@ pub(crate) fn load_override(
     let bytes = serde_json::to_vec(&RecoveredFile {
         last_covered_index: index,
         last_covered_term,
-        servers: StoredServers::from(&membership),
+        servers: SerializedMembership::from(&membership),
     });
     write_atomic(disk, &recovered_path, &bytes.map_err(|error| invalid(error.to_string()))?)
         .map_err(io_error("write", &recovered_path))?;

@@ -83,14 +83,14 @@ pub(crate) enum ApplyError {
 
 /// Collects the chunks of the restore in progress: `in_flight` is its id, next offset and file. `command_set` is the
 /// newest numbered group of Raft commands that this server can apply.
-pub(crate) struct Spool {
+pub(crate) struct RestoreSpool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     command_set: CommandSet,
     in_flight: Option<(u64, u64, Arc<dyn DiskFile>)>,
 }
 
-impl Spool {
+impl RestoreSpool {
     pub(crate) fn new(snapshots: &Snapshots) -> Self {
         let path = snapshots.directory().join("restore.tmp");
         Self { disk: Arc::clone(snapshots.disk()), path, command_set: snapshots.command_set(), in_flight: None }

@@ -83,7 +83,7 @@ impl Raft {
         let shared = self.shared();
         match method {
             Method::RaftAppend => {
-                let decoded = wire::read_append(request);
+                let decoded = wire::decode_append(request);
                 let (append_header, entries) =
                     decoded.map_err(|reason| RpcError::Refused(format!("invalid append request: {reason}")))?;
                 let core = match admit::<AppendResponse>(shared, &append_header.header, RequestKind::Append) {
@@ -92,9 +92,9 @@ impl Raft {
                 };
                 let request = AppendEntriesRequest {
                     vote: append_header.vote.into(),
-                    prev_log_id: wire::from_wire_id(append_header.prev_log_id),
+                    prev_log_id: wire::from_wire_log_id(append_header.prev_log_id),
                     entries,
-                    leader_commit: wire::from_wire_id(append_header.leader_commit),
+                    leader_commit: wire::from_wire_log_id(append_header.leader_commit),
                 };
                 let arrived_at = Instant::now();
                 let order_guard = shared
@@ -121,7 +121,7 @@ impl Raft {
                     | AppendEntriesResponse::Conflict,
                 ) = response
                 {
-                    shared.record_contact(arrived_at);
+                    shared.record_leader_contact(arrived_at);
                 }
                 encode_reply(&match response {
                     Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
@@ -135,11 +135,11 @@ impl Raft {
                 })
             }
             Method::RaftVote | Method::RaftPreVote => {
-                let wire_request: WireVoteRequest = wire::read(request)?;
+                let wire_request: WireVoteRequest = wire::decode_message(request)?;
                 encode_reply(&handle_vote(shared, method, wire_request).await)
             }
             Method::RaftSnapshot => {
-                let wire_request: SnapshotChunk = wire::read(request)?;
+                let wire_request: SnapshotChunk = wire::decode_message(request)?;
                 let core = match admit::<wire::SnapshotChunkResponse>(shared, &wire_request.header, RequestKind::Append)
                 {
                     Ok(core) => core,
@@ -147,7 +147,7 @@ impl Raft {
                 };
                 encode_reply(&incoming::receive_chunk(shared, &core, wire_request).await)
             }
-            Method::RaftControl => encode_reply(&handle_control(shared, wire::read(request)?).await),
+            Method::RaftControl => encode_reply(&handle_control(shared, wire::decode_message(request)?).await),
             other => Err(RpcError::Refused(format!("{other} is not a Raft method"))),
         }
     }
@@ -163,7 +163,7 @@ enum RequestKind {
 /// Checks a request's sender and recipient, and returns the running Raft instance.
 fn admit<T>(shared: &NodeShared, header: &Header, request_kind: RequestKind) -> Result<Arc<Core>, Reply<T>> {
     if header.to != shared.id {
-        let text = format!("this is server {} ({}), not {}", shared.local.name, shared.id, header.to);
+        let text = format!("this is server {} ({}), not {}", shared.local_server.name, shared.id, header.to);
         return Err(reject(RejectReason::WrongServer, text));
     }
     let Some(core) = shared.core.load_full() else {
@@ -173,7 +173,7 @@ fn admit<T>(shared: &NodeShared, header: &Header, request_kind: RequestKind) -> 
         // A leader that replicates to this server has added it again.
         Some((RejectReason::Removed, _)) if request_kind == RequestKind::Append => shared.clear_removal(),
         Some((_, text)) => return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {text}"))),
-        None if request_kind == RequestKind::Append && is_superseded(shared, &core, header) => {
+        None if request_kind == RequestKind::Append && is_stale_sole_leader(shared, &core, header) => {
             shared.exclude(RejectReason::LostLog, STALE_COPY_MESSAGE);
             return Err(reject(RejectReason::Unavailable, format!("it is excluded from Raft: {STALE_COPY_MESSAGE}")));
         }
@@ -191,7 +191,7 @@ fn admit<T>(shared: &NodeShared, header: &Header, request_kind: RequestKind) -> 
 /// Whether this server leads as the only voter while another leader with a newer membership replicates to it. Only this
 /// server could have added other voters, so it has lost that part of its log, and its later writes must not mix with
 /// theirs.
-fn is_superseded(shared: &NodeShared, core: &Core, header: &Header) -> bool {
+fn is_stale_sole_leader(shared: &NodeShared, core: &Core, header: &Header) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let latest_membership = &metrics.membership_config;
@@ -202,7 +202,7 @@ fn is_superseded(shared: &NodeShared, core: &Core, header: &Header) -> bool {
 
 /// Whether the sender is a member but has an older membership than is committed here. A real leader knows all committed
 /// entries.
-fn has_stale_copy(core: &Core, header: &Header) -> bool {
+fn sender_has_stale_copy(core: &Core, header: &Header) -> bool {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow_watched();
     let committed = &metrics.committed_membership_config;
@@ -298,7 +298,7 @@ async fn handle_vote(shared: &NodeShared, method: Method, wire_request: WireVote
     if let Some(text) = removal_reason(shared, &core, &wire_request.header) {
         return reject(RejectReason::Removed, text);
     }
-    let last_log_id = wire::from_wire_id(wire_request.last_log_id);
+    let last_log_id = wire::from_wire_log_id(wire_request.last_log_id);
     // In a cluster's first election every log but the candidate's is empty. Later, an empty log was lost or belongs to
     // a new server, and neither may decide what was committed.
     if core.log.is_empty() && last_log_id.is_some_and(|last_log_id| last_log_id.index > 1) {
@@ -318,7 +318,7 @@ async fn handle_vote(shared: &NodeShared, method: Method, wire_request: WireVote
         Ok(response) => Reply::Accepted(WireVoteResponse {
             vote: (&response.vote).into(),
             granted: response.vote_granted,
-            last_log_id: wire::wire_id(response.last_log_id),
+            last_log_id: wire::to_wire_log_id(response.last_log_id),
         }),
         Err(error) => stopped_reply(error),
     }
@@ -328,9 +328,9 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
     let core = shared.core.load_full();
     let mut response = ControlResponse {
         id: shared.id,
-        name: shared.local.name.clone(),
+        name: shared.local_server.name.clone(),
         instance: shared.instance,
-        last_log_id: wire::wire_id(core.as_ref().and_then(|core| core.log.last())),
+        last_log_id: wire::to_wire_log_id(core.as_ref().and_then(|core| core.log.last())),
         // A removed server may rejoin with its data. One whose directory was lost or copied may not.
         exclusion: shared
             .exclusion_reason()
@@ -340,7 +340,7 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
     };
     match message {
         ControlMessage::Identify { header } => {
-            if core.is_some_and(|core| has_stale_copy(&core, &header)) {
+            if core.is_some_and(|core| sender_has_stale_copy(&core, &header)) {
                 let stale_copy_message = || {
                     format!("{} has an old copy of its data directory, from before other servers joined", header.name)
                 };
@@ -351,7 +351,7 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
             if header.to != shared.id {
                 return reject(
                     RejectReason::WrongServer,
-                    format!("this is server {} ({})", shared.local.name, shared.id),
+                    format!("this is server {} ({})", shared.local_server.name, shared.id),
                 );
             }
             if matches!(rejection.reason, RejectReason::Removed | RejectReason::LostLog | RejectReason::DuplicateId) {
@@ -365,7 +365,7 @@ async fn handle_control(shared: &NodeShared, message: ControlMessage) -> Reply<C
             };
             let vote: Vote = vote.into();
             let request: TransferLeaderRequest<RaftTypes> =
-                TransferLeaderRequest::new(vote, to, wire::from_wire_id(last_log_id));
+                TransferLeaderRequest::new(vote, to, wire::from_wire_log_id(last_log_id));
             let handled: Result<_, Fatal<RaftTypes>> = core.raft.handle_transfer_leader(request).await;
             match handled {
                 Ok(Ok(())) => {}

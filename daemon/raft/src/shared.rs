@@ -27,12 +27,12 @@ use crate::snapshots::Snapshots;
 use crate::types::{LogId, RaftTypes};
 use crate::wire::{Header, RejectReason};
 
-pub(crate) type Consensus = openraft::Raft<RaftTypes, Fsm>;
+pub(crate) type OpenRaft = openraft::Raft<RaftTypes, Fsm>;
 
 /// The running openraft instance and its log.
 #[derive(Debug)]
 pub(crate) struct Core {
-    pub(crate) raft: Consensus,
+    pub(crate) raft: OpenRaft,
     pub(crate) log: Log,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Core {
 pub(crate) struct NodeShared {
     pub(crate) id: ServerId,
     /// Name and address of this server, as it was configured.
-    pub(crate) local: Server,
+    pub(crate) local_server: Server,
     /// A random number that identifies this run of the server.
     pub(crate) instance: u64,
     pub(crate) peers: Option<Arc<dyn Peers>>,
@@ -59,7 +59,7 @@ pub(crate) struct NodeShared {
     /// The last contact with the leader. For a former leader, its last contact with a quorum.
     last_contact_at: Mutex<Option<Instant>>,
     /// Notified as the log grows, to wake log compaction.
-    pub(crate) growth_notify: Arc<Notify>,
+    pub(crate) log_growth_notify: Arc<Notify>,
     /// How often Raft was restarted after a failure.
     pub(crate) restarts: AtomicU64,
     /// Why this server is excluded, if it is.
@@ -90,7 +90,7 @@ const TRANSFER_EXPIRY: Duration = Duration::from_secs(3);
 
 /// The value of `Raft::last_contact` before the first contact with a leader. As in Nomad, it is the largest duration
 /// that API clients can represent.
-pub const NEVER: Duration = Duration::from_nanos(i64::MAX as u64);
+pub const NEVER_CONTACTED: Duration = Duration::from_nanos(i64::MAX as u64);
 
 impl NodeShared {
     pub(crate) fn new(
@@ -102,7 +102,7 @@ impl NodeShared {
         let opening_error = ProposeError::Storage { reason: "it is being opened".into() };
         Self {
             id,
-            local: config.server.clone(),
+            local_server: config.server.clone(),
             instance: config.runtime.random.next_u64(),
             peers: config.peers.clone(),
             disk: Arc::clone(&config.disk),
@@ -115,7 +115,7 @@ impl NodeShared {
             leadership: watch::Sender::default(),
             leadership_transfer: Mutex::default(),
             last_contact_at: Mutex::default(),
-            growth_notify: Arc::default(),
+            log_growth_notify: Arc::default(),
             restarts: AtomicU64::new(0),
             exclusion: watch::Sender::default(),
             servers: ArcSwap::default(),
@@ -134,8 +134,8 @@ impl NodeShared {
         Header {
             from: self.id,
             to,
-            name: self.local.name.clone(),
-            address: self.local.address.clone(),
+            name: self.local_server.name.clone(),
+            address: self.local_server.address.clone(),
             instance: self.instance,
             membership_index: (!self.servers.load().is_empty()).then(|| self.membership_index.load(Ordering::Relaxed)),
         }
@@ -195,17 +195,17 @@ impl NodeShared {
     }
 
     /// Records a contact with the leader.
-    pub(crate) fn record_contact(&self, at: Instant) {
+    pub(crate) fn record_leader_contact(&self, at: Instant) {
         let mut contact = self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner);
         *contact = contact.max(Some(at));
     }
-    /// The time since the last contact with the leader: zero on the leader, and `NEVER` before the first contact.
+    /// The time since the last contact with the leader: zero on the leader, and `NEVER_CONTACTED` before the first contact.
     pub(crate) fn last_contact(&self) -> Duration {
         if self.leadership.borrow().is_leader {
             return Duration::ZERO;
         }
         let contact = *self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner);
-        contact.map_or(NEVER, |at| at.elapsed())
+        contact.map_or(NEVER_CONTACTED, |at| at.elapsed())
     }
 
     /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so [`Self::is_leader`]

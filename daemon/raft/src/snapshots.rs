@@ -56,7 +56,7 @@ pub(crate) fn header(applied: &AppliedState, created: Time) -> SnapshotHeader {
 }
 
 /// Converts a header into openraft's metadata.
-fn meta(header: &SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
+fn meta_from_header(header: &SnapshotHeader) -> Result<SnapshotMeta, SnapshotError> {
     let membership = header.servers.clone().into_membership().map_err(SnapshotError::Damaged)?;
     let membership_log_id: Option<LogId> = header.membership_index_and_term.map(|(index, term)| log_id(term, index));
     Ok(SnapshotMeta {
@@ -104,7 +104,7 @@ impl Snapshots {
             let mut reader = FileReader::new(file);
             if index + 1 == count {
                 let (header, state) = archive::read(&mut reader, u64::MAX, command_set).map_err(to_open_error)?;
-                let meta = meta(&header).map_err(to_open_error)?;
+                let meta = meta_from_header(&header).map_err(to_open_error)?;
                 newest = Some(AppliedState {
                     state: Arc::new(state),
                     last_log_id: meta.last_log_id,
@@ -113,7 +113,7 @@ impl Snapshots {
                 });
                 retained.push(SnapshotFile { meta, path: path.clone(), size });
             } else {
-                let meta = match archive::read_header(&mut reader).and_then(|header| meta(&header)) {
+                let meta = match archive::read_header(&mut reader).and_then(|header| meta_from_header(&header)) {
                     Ok(meta) => {
                         intact_older_name = Some(name);
                         meta
@@ -193,7 +193,7 @@ impl Snapshots {
             }
             return Err(SnapshotError::Io { operation: "rename the snapshot into place", source });
         }
-        let file = SnapshotFile { meta: meta(&header)?, path, size };
+        let file = SnapshotFile { meta: meta_from_header(&header)?, path, size };
         let mut retained = self.retained();
         retained.retain(|existing| existing.path != file.path);
         retained.push(file.clone());
@@ -217,7 +217,7 @@ impl Snapshots {
 
     /// Renames a snapshot received from the leader into place and deletes the older ones, since the Raft log no longer
     /// has the entries that follow them. A snapshot that is already in place is returned as is.
-    pub(crate) fn adopt(&self, file: &SnapshotFile) -> Result<SnapshotFile, SnapshotError> {
+    pub(crate) fn move_into_place(&self, file: &SnapshotFile) -> Result<SnapshotFile, SnapshotError> {
         if file.path.extension().is_none_or(|extension| extension != "tmp") {
             return Ok(file.clone());
         }
@@ -226,13 +226,13 @@ impl Snapshots {
         let io_error = |source| SnapshotError::Io { operation: "rename the leader's snapshot into place", source };
         self.disk.rename(&file.path, &path).map_err(io_error)?;
         self.disk.sync_directory(&self.directory).map_err(io_error)?;
-        let adopted = SnapshotFile { path, ..file.clone() };
+        let moved = SnapshotFile { path, ..file.clone() };
         let mut retained = self.retained();
-        retained.retain(|existing| existing.path != adopted.path);
-        retained.push(adopted.clone());
+        retained.retain(|existing| existing.path != moved.path);
+        retained.push(moved.clone());
         drop(retained);
         self.keep_only_newest();
-        Ok(adopted)
+        Ok(moved)
     }
 
     /// Deletes all snapshots but the newest, because the Raft log no longer has the entries that follow them.
@@ -259,7 +259,7 @@ impl Snapshots {
 
 /// Verifies a snapshot and returns its openraft metadata.
 pub(crate) fn verify(file: Arc<dyn DiskFile>) -> Result<SnapshotMeta, SnapshotError> {
-    meta(&archive::inspect(FileReader::new(file))?.header)
+    meta_from_header(&archive::inspect(FileReader::new(file))?.header)
 }
 
 struct FileWriter {

@@ -54,16 +54,16 @@ type DecodedCommand = Mutex<Option<(Time, Command)>>;
 #[derive(Clone)]
 pub(crate) struct Proposal {
     /// The timestamp and the command, encoded as they are in the log.
-    pub(crate) stored: Bytes,
+    pub(crate) encoded: Bytes,
     decoded: Option<Arc<DecodedCommand>>,
 }
 
 impl Proposal {
-    pub(crate) fn new(stored: Bytes, now: Time, command: Command) -> Self {
-        Self { stored, decoded: Some(Arc::new(Mutex::new(Some((now, command))))) }
+    pub(crate) fn new(encoded: Bytes, now: Time, command: Command) -> Self {
+        Self { encoded, decoded: Some(Arc::new(Mutex::new(Some((now, command))))) }
     }
-    pub(crate) const fn from_stored(stored: Bytes) -> Self {
-        Self { stored, decoded: None }
+    pub(crate) const fn from_encoded(encoded: Bytes) -> Self {
+        Self { encoded, decoded: None }
     }
     /// Takes the decoded command. It is available only once, and only in the proposing process.
     pub(crate) fn take_decoded(&self) -> Option<(Time, Command)> {
@@ -73,7 +73,7 @@ impl Proposal {
 
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "command of {} bytes", self.stored.len())
+        write!(f, "command of {} bytes", self.encoded.len())
     }
 }
 impl fmt::Display for Proposal {

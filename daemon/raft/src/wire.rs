@@ -71,10 +71,10 @@ impl From<WireLogId> for LogId {
         log_id(id.term, id.index)
     }
 }
-pub(crate) fn wire_id(id: Option<LogId>) -> Option<WireLogId> {
+pub(crate) fn to_wire_log_id(id: Option<LogId>) -> Option<WireLogId> {
     id.map(WireLogId::from)
 }
-pub(crate) fn from_wire_id(id: Option<WireLogId>) -> Option<LogId> {
+pub(crate) fn from_wire_log_id(id: Option<WireLogId>) -> Option<LogId> {
     id.map(LogId::from)
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn write_append(header: &AppendHeader, entries: &[Entry]) -> Result<V
 }
 
 /// Decodes an append.
-pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHeader, Vec<Entry>), String> {
+pub(crate) fn decode_append(request: &[u8]) -> Result<(AppendHeader, Vec<Entry>), String> {
     let truncated = || "the append request is truncated".to_owned();
     let (length, rest) = request.split_first_chunk::<4>().ok_or_else(truncated)?;
     let (header, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(truncated)?;
@@ -304,7 +304,7 @@ pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHeader, Vec<Entry>), 
 }
 
 /// Reads any other request.
-pub(crate) fn read<T: DeserializeOwned>(request: &[u8]) -> Result<T, RpcError> {
+pub(crate) fn decode_message<T: DeserializeOwned>(request: &[u8]) -> Result<T, RpcError> {
     Ok(decode(request)?)
 }
 
@@ -319,15 +319,15 @@ mod tests {
     fn append_round_trips_and_malformed_input_is_rejected() {
         let entry = |index| Entry {
             log_id: log_id(3, index),
-            payload: EntryPayload::Normal(Proposal::from_stored(Bytes::from(vec![7; index as usize]))),
+            payload: EntryPayload::Normal(Proposal::from_encoded(Bytes::from(vec![7; index as usize]))),
         };
         let header =
             AppendHeader { stream: 4, sequence: 2, prev_log_id: Some(log_id(2, 9).into()), ..AppendHeader::default() };
         let entries: Vec<Entry> = (10..20).map(entry).collect();
         let bytes = write_append(&header, &entries).unwrap();
-        let (decoded_header, decoded_entries) = read_append(&bytes).unwrap();
+        let (decoded_header, decoded_entries) = decode_append(&bytes).unwrap();
         assert_eq!(
-            (decoded_header.stream, decoded_header.sequence, from_wire_id(decoded_header.prev_log_id)),
+            (decoded_header.stream, decoded_header.sequence, from_wire_log_id(decoded_header.prev_log_id)),
             (4, 2, Some(log_id(2, 9)))
         );
         assert_eq!(
@@ -336,14 +336,16 @@ mod tests {
         );
         for prefix_length in 0..bytes.len() {
             // Only a cut exactly between two entries yields a valid, shorter append.
-            if let Ok((_, partial_entries)) = read_append(&bytes[..prefix_length]) {
+            if let Ok((_, partial_entries)) = decode_append(&bytes[..prefix_length]) {
                 assert!(partial_entries.len() < entries.len());
             }
         }
         let mut entries_with_gap = entries.clone();
         entries_with_gap.remove(4);
-        assert!(read_append(&write_append(&header, &entries_with_gap).unwrap()).unwrap_err().contains("out of order"));
-        assert!(read_append(&[255; 64]).is_err());
+        assert!(
+            decode_append(&write_append(&header, &entries_with_gap).unwrap()).unwrap_err().contains("out of order")
+        );
+        assert!(decode_append(&[255; 64]).is_err());
     }
 
     #[test]
@@ -357,7 +359,7 @@ mod tests {
         }
         let newer =
             Newer { header: Header::default(), vote: WireVote { term: 5, ..WireVote::default() }, colour: "red" };
-        let decoded: WireVoteRequest = read(&encode(&newer).unwrap()).unwrap();
+        let decoded: WireVoteRequest = decode_message(&encode(&newer).unwrap()).unwrap();
         assert_eq!((decoded.vote.term, decoded.last_log_id, decoded.is_leadership_transfer), (5, None, false));
     }
 }

@@ -4,14 +4,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The largest message, in bytes.
-pub const MAX_MESSAGE: usize = 64 << 20;
+pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 const FORMAT: u8 = 1;
 
 /// An error encoding or decoding a message.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// The message exceeds [`MAX_MESSAGE`].
-    #[error("the message has {size} bytes; at most {MAX_MESSAGE} are allowed")]
+    /// The message exceeds [`MAX_MESSAGE_BYTES`].
+    #[error("the message has {size} bytes; at most {MAX_MESSAGE_BYTES} are allowed")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
@@ -41,12 +41,12 @@ pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Vec<u8>, CodecError>
     let mut bytes = vec![FORMAT];
     let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
     message.serialize(&mut serializer).map_err(CodecError::Encode)?;
-    if bytes.len() > MAX_MESSAGE { Err(CodecError::TooLarge { size: bytes.len() }) } else { Ok(bytes) }
+    if bytes.len() > MAX_MESSAGE_BYTES { Err(CodecError::TooLarge { size: bytes.len() }) } else { Ok(bytes) }
 }
 
 /// Decodes a message.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    if bytes.len() > MAX_MESSAGE {
+    if bytes.len() > MAX_MESSAGE_BYTES {
         return Err(CodecError::TooLarge { size: bytes.len() });
     }
     match bytes.split_first() {

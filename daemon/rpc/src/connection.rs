@@ -1,6 +1,6 @@
 //! The connection to a server: calls, server-push subscriptions and tunnels (duplex byte streams that carry HTTP).
 //!
-//! [`InProcess`] connects the client and server of one agent. It still carries encoded bytes, so that it behaves like a
+//! [`InProcessConnection`] connects the client and server of one agent. It still carries encoded bytes, so that it behaves like a
 //! network connection.
 
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::error::{Reachability, RpcError};
 use crate::method::Method;
 use crate::network::SubscriptionStream;
 use crate::peer::Peer;
-use crate::tunnel::{TUNNEL_BUFFER, Tunnel, TunnelHello};
+use crate::tunnel::{TUNNEL_BUFFER_BYTES, Tunnel, TunnelHello};
 
 /// The receiving end of a subscription. It is bounded, so a node that does not read applies backpressure to the server.
 #[derive(Debug)]
-pub struct Updates {
+pub struct UpdateStream {
     source: Source,
     end_error: Option<RpcError>,
 }
@@ -29,7 +29,7 @@ enum Source {
     Network(Box<SubscriptionStream>),
 }
 
-impl Updates {
+impl UpdateStream {
     /// Wraps a bounded channel.
     pub fn new(receiver: mpsc::Receiver<Vec<u8>>) -> Self {
         Self { source: Source::Channel(receiver), end_error: None }
@@ -90,7 +90,7 @@ pub trait Connection: Send + Sync + std::fmt::Debug {
     /// Calls a method with an encoded request; returns the encoded response.
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError>;
     /// Opens a subscription with an encoded request.
-    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError>;
+    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<UpdateStream, RpcError>;
     /// Opens a tunnel; returns when the server has accepted it.
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError>;
 }
@@ -124,36 +124,36 @@ where
 
 /// A connection within one process.
 #[derive(Clone)]
-pub struct InProcess(Arc<dyn Service>, Peer);
+pub struct InProcessConnection(Arc<dyn Service>, Peer);
 
 /// How many pushed messages may be queued for a node.
-pub(crate) const UPDATES_IN_FLIGHT: usize = 16;
+pub(crate) const MAX_QUEUED_UPDATES: usize = 16;
 
-impl InProcess {
+impl InProcessConnection {
     /// Connects to a server in the same process.
     pub fn new(service: Arc<dyn Service>) -> Self {
         Self(service, Peer::in_process())
     }
 }
-impl std::fmt::Debug for InProcess {
+impl std::fmt::Debug for InProcessConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("InProcess")
     }
 }
 
 #[async_trait]
-impl Connection for InProcess {
+impl Connection for InProcessConnection {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
         self.0.call(&self.1, method, &request).await
     }
     /// The service's `subscribe` returns at once and keeps pushing from its own task.
-    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
-        let (sender, receiver) = mpsc::channel(UPDATES_IN_FLIGHT);
+    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<UpdateStream, RpcError> {
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
         self.0.subscribe(&self.1, method, &request, sender).await?;
-        Ok(Updates::new(receiver))
+        Ok(UpdateStream::new(receiver))
     }
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError> {
-        let (client_end, server_end) = tokio::io::duplex(TUNNEL_BUFFER);
+        let (client_end, server_end) = tokio::io::duplex(TUNNEL_BUFFER_BYTES);
         self.0.tunnel(&self.1, hello, Box::new(server_end)).await?;
         Ok(Box::new(client_end))
     }

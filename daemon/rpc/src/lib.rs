@@ -17,15 +17,17 @@ pub mod tls;
 pub mod tunnel;
 pub mod workload;
 
-pub use codec::{CodecError, MAX_MESSAGE, decode, encode};
-pub use connection::{Connection, Dial, InProcess, Service, Updates};
+pub use codec::{CodecError, MAX_MESSAGE_BYTES, decode, encode};
+pub use connection::{Connection, Dial, InProcessConnection, Service, UpdateStream};
 pub use error::{Reachability, RpcError};
 pub use message::*;
-pub use method::{Access, Method, MethodKind};
+pub use method::{Method, MethodKind, RequiredCredentials};
 pub use network::{Limits, ListenError, Network, NetworkConfig, RpcListener, TrafficClass, UpgradeMode};
-pub use peer::{Identity, Link, LinkCloseReason, Peer, Role};
+pub use peer::{CertificateIdentity, Link, LinkCloseReason, Peer, Role};
 pub use replication::*;
 pub use scheduling::*;
-pub use tls::{CaRemovalSignal, Https, HttpsClientAuth, MinTlsVersion, TlsError, TlsFiles, TlsPolicy, cipher_suites};
+pub use tls::{
+    CaRemovalSignal, HttpsClientAuth, HttpsTlsConfig, MinTlsVersion, TlsError, TlsFiles, TlsPolicy, cipher_suites,
+};
 pub use tunnel::{ByteStream, NodeControlMessage, Tunnel, TunnelHello};
 pub use workload::*;

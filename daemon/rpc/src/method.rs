@@ -18,7 +18,7 @@ macro_rules! methods {
             /// Whether it is a call or a subscription.
             pub const fn kind(self) -> MethodKind { match self { $(Self::$name => MethodKind::$kind),* } }
             /// The credentials that the caller needs.
-            pub const fn access(self) -> Access { match self { $(Self::$name => Access::$access),* } }
+            pub const fn access(self) -> RequiredCredentials { match self { $(Self::$name => RequiredCredentials::$access),* } }
             /// The largest request, in bytes.
             pub const fn request_limit(self) -> usize { match self { $(Self::$name => $limit),* } }
             /// Looks up a method by its wire name.
@@ -38,7 +38,7 @@ pub enum MethodKind {
 
 /// The credentials that a method requires. Certificates are checked only if mutual TLS is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum RequiredCredentials {
     /// The certificate of any agent.
     Agent,
     /// The certificate of any agent, and the secret of the node that the request names.
@@ -53,7 +53,7 @@ pub enum Access {
 
 const SMALL_REQUEST: usize = 1 << 20;
 const MEDIUM_REQUEST: usize = 8 << 20;
-const LARGE_REQUEST: usize = crate::codec::MAX_MESSAGE;
+const LARGE_REQUEST: usize = crate::codec::MAX_MESSAGE_BYTES;
 
 methods! {
     /// `NodeRegisterRequest` → `NodeRegisterResponse`.
@@ -103,7 +103,7 @@ methods! {
     /// `NodeUnresponsiveRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or stopped
     /// responding.
     NodeUnresponsive = "node-silent", Call, Server, SMALL_REQUEST;
-    /// A subscription to a service or variable: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
+    /// A subscription to a service or variable: `NodeWatchRequest` → a stream of `SubscriptionValue`, the current one first.
     NodeWatch = "node-watch", Subscription, Node, SMALL_REQUEST;
     /// `VolumeClaimRequest` → `VolumeClaimResponse`.
     VolumeClaim = "volume-claim", Call, Node, SMALL_REQUEST;
@@ -137,14 +137,16 @@ impl Method {
     /// The roles that may call it. A client in a server's agent presents the server's certificate.
     pub const fn roles(self) -> &'static [Role] {
         match self.access() {
-            Access::Agent | Access::Node | Access::Token => &[Role::Client, Role::Server],
-            Access::Server | Access::Replication => &[Role::Server],
+            RequiredCredentials::Agent | RequiredCredentials::Node | RequiredCredentials::Token => {
+                &[Role::Client, Role::Server]
+            }
+            RequiredCredentials::Server | RequiredCredentials::Replication => &[Role::Server],
         }
     }
 
     /// Whether servers of other regions may call it.
     pub const fn allows_cross_region(self) -> bool {
-        matches!(self.access(), Access::Agent | Access::Replication)
+        matches!(self.access(), RequiredCredentials::Agent | RequiredCredentials::Replication)
     }
 }
 impl std::fmt::Display for Method {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::connection::Connection;
 use crate::error::Reachability;
-use crate::peer::{Identity, Role};
+use crate::peer::{CertificateIdentity, Role};
 use crate::tls::{LocalIdentity, Tls, TlsError, TlsFiles};
 use channel::PooledConnection;
 use dial::PoolSlot;
@@ -105,7 +105,7 @@ pub enum UpgradeMode {
     #[default]
     Strict,
     /// Listeners accept plaintext and dialers fall back to it (`tls.rpc_upgrade_mode`), for migrating a cluster to TLS.
-    Mixed,
+    AllowPlaintext,
 }
 
 /// An agent's RPC settings.
@@ -174,8 +174,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 impl Network {
     /// Reads the certificates; dials nothing yet.
     pub fn new(config: NetworkConfig, runtime: Runtime) -> Result<Self, TlsError> {
-        let identity = Identity { role: config.role, region: config.region.clone() };
-        let local = LocalIdentity { identity, check_name: config.verify_server_hostname };
+        let identity = CertificateIdentity { role: config.role, region: config.region.clone() };
+        let local = LocalIdentity { identity, verify_server_hostname: config.verify_server_hostname };
         let tls = Tls::new(config.tls.as_ref(), local)?;
         if config.tls.is_some() {
             dial::server_name(&config.region).ok_or_else(|| TlsError::Region { region: config.region.to_string() })?;

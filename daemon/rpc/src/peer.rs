@@ -1,6 +1,6 @@
 //! The peer of a connection: its address, its authenticated identity, and how its connection closed.
 //!
-//! The listener or an `InProcess` connection creates it and services read it. The `method` module defines which role
+//! The listener or an `InProcessConnection` connection creates it and services read it. The `method` module defines which role
 //! may call which method.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +19,7 @@ pub struct Peer {
     pub address: SocketAddr,
     /// The identity in its certificate. `None` without TLS, in process, or for a certificate without a role when
     /// `verify_server_hostname` is off.
-    pub identity: Option<Identity>,
+    pub identity: Option<CertificateIdentity>,
     /// Reports when and how the connection closes.
     pub link: Link,
 }
@@ -33,7 +33,7 @@ impl Peer {
 
 /// The identity in a certificate, from the name `server.REGION.nomad` or `client.REGION.nomad`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct CertificateIdentity {
     /// The role.
     pub role: Role,
     /// The region that it belongs to.
@@ -86,8 +86,8 @@ pub struct Link {
 pub(crate) struct LinkCloser(watch::Sender<Option<LinkCloseReason>>);
 
 impl LinkCloser {
-    pub(crate) fn close(&self, end: LinkCloseReason) {
-        self.0.send_replace(Some(end));
+    pub(crate) fn close(&self, reason: LinkCloseReason) {
+        self.0.send_replace(Some(reason));
     }
 }
 
@@ -115,7 +115,7 @@ impl Link {
     /// `Closed`.
     pub async fn wait_for_close(&self) -> LinkCloseReason {
         let mut receiver = self.close_reason.clone();
-        let end = receiver.wait_for(Option::is_some).await;
-        end.ok().and_then(|end| *end).unwrap_or(LinkCloseReason::Closed)
+        let reason = receiver.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| *reason).unwrap_or(LinkCloseReason::Closed)
     }
 }

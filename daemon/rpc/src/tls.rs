@@ -1,6 +1,6 @@
 //! TLS configuration: the agent's certificate, its trusted CAs, and peer identities. All can be reloaded at run time.
 //!
-//! RPC uses mutual TLS 1.3. HTTPS ([`Https`]) also allows TLS 1.2 and requires client certificates only if configured
+//! RPC uses mutual TLS 1.3. HTTPS ([`HttpsTlsConfig`]) also allows TLS 1.2 and requires client certificates only if configured
 //! to.
 
 mod diagnosis;
@@ -27,7 +27,7 @@ pub use policy::cipher_suites;
 pub use trust::CaRemovalSignal;
 
 use files::KeyMaterial;
-use trust::Roots;
+use trust::TrustedCas;
 
 /// The rustls configurations in use.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct Tls {
     /// Whether other agents accept the current certificate. If not, loading another bad one does no harm.
     is_accepted_by_peers: AtomicBool,
     local_identity: LocalIdentity,
-    roots: Roots,
+    roots: TrustedCas,
 }
 
 impl Tls {
@@ -51,7 +51,7 @@ impl Tls {
     /// its tasks.
     pub(crate) fn new(files: Option<&TlsFiles>, local_identity: LocalIdentity) -> Result<Self, TlsError> {
         let (current, is_accepted_by_peers) = (ArcSwapOption::empty(), AtomicBool::new(false));
-        let tls = Self { current, is_accepted_by_peers, local_identity, roots: Roots::default() };
+        let tls = Self { current, is_accepted_by_peers, local_identity, roots: TrustedCas::default() };
         files.map_or(Ok(()), |files| tls.reload(files))?;
         Ok(tls)
     }
@@ -66,7 +66,7 @@ impl Tls {
             Err(error) => tracing::warn!("other agents will reject this agent's certificate: {error}"),
             Ok(()) => {}
         }
-        let (configs, roots) = rpc_configs(files, material, self.local_identity.check_name)?;
+        let (configs, roots) = rpc_configs(files, material, self.local_identity.verify_server_hostname)?;
         self.current.store(Some(Arc::new(configs)));
         self.is_accepted_by_peers.store(is_accepted, Ordering::Release);
         // Do this last: peers whose connections it closes reconnect at once.
@@ -85,11 +85,11 @@ impl Tls {
 fn rpc_configs(
     files: &TlsFiles,
     material: KeyMaterial,
-    check_name: bool,
+    verify_server_hostname: bool,
 ) -> Result<(RustlsConfigs, Arc<RootCertStore>), TlsError> {
     let provider = || policy::provider(&files.policy);
     let KeyMaterial { roots, chain, key } = material;
-    let unusable = |source| TlsError::Unusable { file: files.cert.clone(), source };
+    let unusable = |source| TlsError::UnusableCertificate { file: files.cert.clone(), source };
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
         .build()
         .map_err(|source| TlsError::InvalidRoots { file: files.ca.clone(), source })?;
@@ -102,7 +102,7 @@ fn rpc_configs(
     server.alpn_protocols = vec![b"h2".to_vec()];
     // Disable session resumption, so that every connection is authenticated in full.
     server.send_tls13_tickets = 0;
-    let verifier = verify::ServerVerifier::new(Arc::clone(&roots), provider(), check_name)
+    let verifier = verify::ServerVerifier::new(Arc::clone(&roots), provider(), verify_server_hostname)
         .map_err(|source| TlsError::InvalidRoots { file: files.ca.clone(), source })?;
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -127,17 +127,17 @@ pub enum HttpsClientAuth {
 
 /// The TLS side of the HTTPS listener; reloaded while running.
 #[derive(Debug)]
-pub struct Https {
+pub struct HttpsTlsConfig {
     current: ArcSwap<ServerConfig>,
     client_auth: HttpsClientAuth,
-    roots: Roots,
+    roots: TrustedCas,
 }
 
-impl Https {
+impl HttpsTlsConfig {
     /// Reads the files.
     pub fn new(files: &TlsFiles, client_auth: HttpsClientAuth) -> Result<Self, TlsError> {
         let (config, trusted_roots) = https_config(files, client_auth)?;
-        let roots = Roots::default();
+        let roots = TrustedCas::default();
         roots.replace(trusted_roots);
         Ok(Self { current: ArcSwap::new(config), client_auth, roots })
     }
@@ -165,7 +165,7 @@ fn https_config(
 ) -> Result<(Arc<ServerConfig>, Arc<RootCertStore>), TlsError> {
     let KeyMaterial { roots, chain, key } = files.load()?;
     let provider = || policy::provider(&files.policy);
-    let unusable = |source| TlsError::Unusable { file: files.cert.clone(), source };
+    let unusable = |source| TlsError::UnusableCertificate { file: files.cert.clone(), source };
     policy::check_key_matches_suites(files, &key).map_err(unusable)??;
     let versions = policy::versions(files.policy.min_version);
     let builder =

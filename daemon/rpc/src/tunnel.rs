@@ -15,7 +15,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 pub type Tunnel = Box<dyn ByteStream>;
 
 /// The buffer size for each direction of an in-process tunnel.
-pub(crate) const TUNNEL_BUFFER: usize = 64 << 10;
+pub(crate) const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
 
 /// What a tunnel is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

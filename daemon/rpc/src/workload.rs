@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use nomadd_model::{
-    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, KvEntry, KvWrite, NodeId, Redacted, SharedStr, VolumeError,
-    VolumeOperation, VolumeOutcome, VolumeUsage, api_struct,
+    AllocationId, Bytes, CSIVolume, HostVolume, KvEntry, KvWrite, NodeId, Redacted, SharedStr, SubscriptionKey,
+    VolumeError, VolumeOperation, VolumeOutcome, VolumeUsage, api_struct,
 };
 
 use crate::message::NodeSecret;
@@ -15,7 +15,7 @@ api_struct! {
     pub struct NodeWatchRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
-        pub key: DataKey = "Key",
+        pub key: SubscriptionKey = "Key",
     }
 
     /// A node asks for a signed identity of a live allocation that it runs.

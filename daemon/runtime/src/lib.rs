@@ -34,7 +34,7 @@ pub struct Runtime {
 
 impl Runtime {
     /// The real environment: system clock, system randomness, and a pool that runs `threads` operations at a time.
-    pub fn real(threads: usize) -> Self {
+    pub fn with_blocking_threads(threads: usize) -> Self {
         Self {
             clock: Clock::system(),
             random: RandomSource::from_entropy(),

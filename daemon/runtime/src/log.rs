@@ -17,7 +17,7 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-pub use file::{FileError, RotatedFile};
+pub use file::{LogFileError, RotatedFile};
 
 use crate::Clock;
 

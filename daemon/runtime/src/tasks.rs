@@ -94,8 +94,8 @@ impl TaskKind {
 #[derive(Clone, Debug)]
 pub struct Tasks {
     tracker: TaskTracker,
-    token: CancellationToken,
-    fatal: CancellationToken,
+    cancel_token: CancellationToken,
+    fatal_token: CancellationToken,
     running_counts: Arc<Mutex<BTreeMap<TaskKind, usize>>>,
 }
 
@@ -110,8 +110,8 @@ impl Tasks {
     pub fn new() -> Self {
         Self {
             tracker: TaskTracker::new(),
-            token: CancellationToken::new(),
-            fatal: CancellationToken::new(),
+            cancel_token: CancellationToken::new(),
+            fatal_token: CancellationToken::new(),
             running_counts: Arc::default(),
         }
     }
@@ -120,8 +120,8 @@ impl Tasks {
     pub fn child(&self) -> Self {
         Self {
             tracker: TaskTracker::new(),
-            token: self.token.child_token(),
-            fatal: self.fatal.clone(),
+            cancel_token: self.cancel_token.child_token(),
+            fatal_token: self.fatal_token.clone(),
             running_counts: Arc::clone(&self.running_counts),
         }
     }
@@ -133,7 +133,7 @@ impl Tasks {
         F::Output: Send + 'static,
     {
         let (token, fatal, running) =
-            (self.token.clone(), self.fatal.clone(), RunningGuard::new(kind, &self.running_counts));
+            (self.cancel_token.clone(), self.fatal_token.clone(), RunningGuard::new(kind, &self.running_counts));
         // Boxed, because each enclosing future would store it twice: as a captured value and while awaiting it.
         let future = Box::pin(future);
         self.tracker.spawn(async move {
@@ -156,7 +156,7 @@ impl Tasks {
         name: &'static str,
         future: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (fatal, future) = (self.fatal.clone(), Box::pin(future));
+        let (fatal, future) = (self.fatal_token.clone(), Box::pin(future));
         self.spawn(kind, async move {
             let exit = run_to_exit(future).await;
             tracing::error!(name, ?exit, "a critical loop exited");
@@ -183,29 +183,29 @@ impl Tasks {
 
     /// Resolves when the registry is cancelled, which signals a graceful shutdown.
     pub async fn cancelled(&self) {
-        self.token.cancelled().await;
+        self.cancel_token.cancelled().await;
     }
     /// Whether it is cancelled.
     pub fn is_cancelled(&self) -> bool {
-        self.token.is_cancelled()
+        self.cancel_token.is_cancelled()
     }
     /// Resolves when a critical task has exited.
     pub async fn failed(&self) {
-        self.fatal.cancelled().await;
+        self.fatal_token.cancelled().await;
     }
     /// Reports a fatal failure, which shuts the agent down.
-    pub fn fail(&self) {
-        self.fatal.cancel();
+    pub fn report_fatal_failure(&self) {
+        self.fatal_token.cancel();
     }
     /// Cancels every task and waits until all have ended.
     pub async fn shutdown(&self) {
-        self.token.cancel();
+        self.cancel_token.cancel();
         self.tracker.close();
         self.tracker.wait().await;
     }
     /// Cancels every task without waiting.
     pub fn cancel(&self) {
-        self.token.cancel();
+        self.cancel_token.cancel();
     }
     /// How many tasks of each kind run.
     pub fn running_counts(&self) -> BTreeMap<TaskKind, usize> {

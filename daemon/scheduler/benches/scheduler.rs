@@ -272,7 +272,7 @@ fn bench_quality(constrained: bool) {
 struct ExhaustiveSearch {
     nodes: Vec<SearchNode>,
     by_id: BTreeMap<nomadd_model::NodeId, usize>,
-    ask: ResourceAmount,
+    requested_resources: ResourceAmount,
     count: f64,
     has_affinity: bool,
     spread: BTreeMap<&'static str, (f64, f64)>,
@@ -298,7 +298,8 @@ impl ExhaustiveSearch {
             nodes.push(SearchNode {
                 capacity: nomadd_scheduler::fleet::capacity(node),
                 used: ResourceAmount { cpu: usage.cpu_shares, memory: usage.memory_mb, disk: usage.disk_mb },
-                feasible: feasible::is_in_pool_and_datacenters(job, node) && feasible::check_all(&ask, node).is_ok(),
+                feasible: feasible::is_in_pool_and_datacenters(job, node)
+                    && feasible::check_class_and_node(&ask, node).is_ok(),
                 affinity: ask.affinities.iter().map(|(rule, _)| f64::from(u8::from(rule.matches(node)))).sum(),
                 datacenter: ["dc1", "dc2", "dc3"].into_iter().find(|name| node.datacenter == *name).unwrap(),
                 group_allocations: 0,
@@ -313,7 +314,7 @@ impl ExhaustiveSearch {
         Self {
             nodes,
             by_id,
-            ask: ask.resource_amount,
+            requested_resources: ask.resource_amount,
             count: COUNT as f64,
             has_affinity: !job.affinities.is_empty(),
             spread,
@@ -321,8 +322,10 @@ impl ExhaustiveSearch {
     }
 
     fn score(&self, search_node: &SearchNode) -> Option<f64> {
-        let used = search_node.used.plus(self.ask);
-        if !search_node.feasible || search_node.used.exceeded_dimension(self.ask, search_node.capacity).is_some() {
+        let used = search_node.used.plus(self.requested_resources);
+        if !search_node.feasible
+            || search_node.used.exceeded_dimension(self.requested_resources, search_node.capacity).is_some()
+        {
             return None;
         }
         let mut scores = vec![binpack::fit_score(Algorithm::Binpack, used, search_node.capacity)];
@@ -348,7 +351,7 @@ impl ExhaustiveSearch {
         let index = self.by_id[&node];
         let chosen = self.score(&self.nodes[index]);
         let search_node = &mut self.nodes[index];
-        search_node.used = search_node.used.plus(self.ask);
+        search_node.used = search_node.used.plus(self.requested_resources);
         search_node.group_allocations += 1;
         if let Some((_, used)) = self.spread.get_mut(search_node.datacenter) {
             *used += 1.0;

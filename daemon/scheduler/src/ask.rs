@@ -196,7 +196,7 @@ impl<'a> Ask<'a> {
             tasks: group.tasks.iter().map(|task| (task.name.clone(), ask.task_resources(task))).collect(),
         });
         ask.resource_amount =
-            ResourceAmount::from_footprint(&ComparableResources::from_resources(&ask.resources_template));
+            ResourceAmount::from_comparable(&ComparableResources::from_resources(&ask.resources_template));
         ask
     }
 

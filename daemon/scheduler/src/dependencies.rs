@@ -23,7 +23,7 @@ impl DependencyCheck {
         let job = job.filter(|job| !job.stop);
         Self {
             dependency_states: job.map(|job| state.dependency_gates(job)).unwrap_or_default(),
-            is_parent: job.is_some_and(nomadd_state::is_parent),
+            is_parent: job.is_some_and(nomadd_state::is_parent_job),
         }
     }
 

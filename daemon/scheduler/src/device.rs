@@ -73,7 +73,7 @@ pub fn has_devices<'a>(node: &Node, requests: impl Iterator<Item = &'a Requested
 }
 
 /// The sum of the absolute affinity weights of a request.
-pub fn total_weight(request: &RequestedDevice) -> f64 {
+pub fn total_affinity_weight(request: &RequestedDevice) -> f64 {
     request.affinities.iter().map(|affinity| affinity.weight.abs() as f64).sum()
 }
 

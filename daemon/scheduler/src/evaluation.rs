@@ -16,7 +16,7 @@ use crate::reconcile::{FollowUp, FollowUpKind};
 use crate::{Context, Outcome};
 
 /// Status descriptions of evaluations.
-pub mod text {
+pub mod status_description {
     /// A blocked evaluation for failed placements.
     pub const PLACE_REMAINING: &str = "created to place remaining allocations";
     /// A blocked evaluation that follows repeated plan rejections.
@@ -127,7 +127,7 @@ impl<'a> EvaluationReport<'a> {
         &mut self,
         state: &State,
         evaluation: &mut Evaluation,
-        ids: &mut Random,
+        random: &mut Random,
         context: &Context,
     ) -> Option<Evaluation> {
         let waiting_groups = std::mem::take(&mut self.waiting_groups);
@@ -136,7 +136,7 @@ impl<'a> EvaluationReport<'a> {
             evaluation.waiting_groups.clone_from(&waiting_groups);
             evaluation.failed_groups = std::mem::take(&mut self.failed_groups);
             if !evaluation.failed_groups.is_empty() {
-                evaluation.status_description = text::DEPENDENCY_FAILED.into();
+                evaluation.status_description = status_description::DEPENDENCY_FAILED.into();
             }
         }
         // An evaluation that stays blocked cancels no others, so the job's existing waiting evaluation remains valid.
@@ -147,18 +147,18 @@ impl<'a> EvaluationReport<'a> {
         };
         (!waiting_groups.is_empty() && !already_waiting()).then(|| Evaluation {
             status: EvaluationStatus::Blocked,
-            status_description: text::DEPENDENCIES.into(),
+            status_description: status_description::DEPENDENCIES.into(),
             waiting_groups,
-            ..follow_up(evaluation, EvaluationId(ids.id()), Trigger::Dependency, context)
+            ..new_follow_up(evaluation, EvaluationId(random.next_id_bytes()), Trigger::Dependency, context)
         })
     }
 
     /// Returns the plan (unless it is empty), the updated evaluation and its follow-ups.
-    pub(crate) fn finish(&mut self, state: &State, ids: &mut Random, context: &Context) -> Outcome {
+    pub(crate) fn finish(&mut self, state: &State, random: &mut Random, context: &Context) -> Outcome {
         self.annotate(state);
         self.mark_stopped_terminal(state);
         let mut evaluation = self.evaluation.clone();
-        let mut created = Vec::new();
+        let mut created_evaluations = Vec::new();
         evaluation.snapshot_index = self.plan.snapshot_index;
         evaluation.queued_allocations = std::mem::take(&mut self.queued);
         evaluation.failed_tg_allocs = std::mem::take(&mut self.failed_placements);
@@ -189,14 +189,14 @@ impl<'a> EvaluationReport<'a> {
                     escaped_computed_class: self.escaped_computed_class,
                     failed_tg_allocs: evaluation.failed_tg_allocs.clone(),
                     status: EvaluationStatus::Blocked,
-                    status_description: text::PLACE_REMAINING.into(),
-                    ..follow_up(&evaluation, EvaluationId(ids.id()), Trigger::QueuedAllocs, context)
+                    status_description: status_description::PLACE_REMAINING.into(),
+                    ..new_follow_up(&evaluation, EvaluationId(random.next_id_bytes()), Trigger::QueuedAllocs, context)
                 };
                 evaluation.blocked_eval = blocked.id;
-                created.push(blocked);
+                created_evaluations.push(blocked);
             }
         }
-        created.extend(self.wait_for_dependencies(state, &mut evaluation, ids, context));
+        created_evaluations.extend(self.wait_for_dependencies(state, &mut evaluation, random, context));
         for FollowUp { id, due_at, kind } in self.follow_ups.drain(..) {
             let trigger = match kind {
                 FollowUpKind::Reschedule => Trigger::Reschedule,
@@ -205,17 +205,17 @@ impl<'a> EvaluationReport<'a> {
             };
             // This is not linked through `next_eval`, because the CLI's evaluation monitor would follow the link and
             // wait until the evaluation is due.
-            created.push(Evaluation {
+            created_evaluations.push(Evaluation {
                 wait_until: due_at,
-                status_description: text::DELAYED.into(),
-                ..follow_up(&evaluation, id, trigger, context)
+                status_description: status_description::DELAYED.into(),
+                ..new_follow_up(&evaluation, id, trigger, context)
             });
         }
         let plan = std::mem::take(&mut self.plan);
         Outcome {
             plan: (!is_empty_plan(&plan)).then_some(plan),
             evaluation,
-            created,
+            created_evaluations,
             annotations: Some(self.annotations.clone()),
         }
     }
@@ -247,7 +247,12 @@ fn preempted_stub(state: &State, allocation: &Allocation) -> AllocationListStub 
 }
 
 /// Creates a follow-up evaluation for the same job.
-pub(crate) fn follow_up(previous: &Evaluation, id: EvaluationId, trigger: Trigger, context: &Context) -> Evaluation {
+pub(crate) fn new_follow_up(
+    previous: &Evaluation,
+    id: EvaluationId,
+    trigger: Trigger,
+    context: &Context,
+) -> Evaluation {
     Evaluation {
         create_time: context.now.unix_nanos(),
         id,
@@ -277,16 +282,16 @@ pub fn is_empty_plan(plan: &Plan) -> bool {
 
 /// The outcome after too many rejected plans: the evaluation fails, and a blocked evaluation retries later.
 pub fn max_attempts_outcome(evaluation: &Evaluation, limit: u32, context: &Context) -> Outcome {
-    let mut ids = Random::new(context.seed, evaluation.id);
+    let mut random = Random::new(context.seed, evaluation.id);
     let blocked = Evaluation {
         status: EvaluationStatus::Blocked,
-        status_description: text::CONFLICTS.into(),
+        status_description: status_description::CONFLICTS.into(),
         escaped_computed_class: true,
-        ..follow_up(evaluation, EvaluationId(ids.id()), Trigger::MaxPlans, context)
+        ..new_follow_up(evaluation, EvaluationId(random.next_id_bytes()), Trigger::MaxPlans, context)
     };
     let mut failed = evaluation.clone();
     failed.status = EvaluationStatus::Failed;
     failed.status_description = format!("maximum attempts reached ({limit})").into();
     failed.blocked_eval = blocked.id;
-    Outcome { plan: None, evaluation: failed, created: vec![blocked], annotations: None }
+    Outcome { plan: None, evaluation: failed, created_evaluations: vec![blocked], annotations: None }
 }

@@ -68,7 +68,7 @@ pub fn check_node(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
 }
 
 /// Runs both the class checks and the node checks.
-pub fn check_all(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
+pub fn check_class_and_node(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
     check_class(ask, node)?;
     check_node(ask, node)
 }
@@ -166,7 +166,7 @@ fn check_features(ask: &Ask<'_>, node: &Node) -> Result<(), FilterReason> {
 
 /// Counts of the ready nodes in a job's pool and datacenters.
 #[derive(Debug, Clone, Default)]
-pub struct ReadyNodes {
+pub struct ReadyNodeCounts {
     /// Ready nodes by class, in the order of `Fleet::classes`. Classes that the job cannot use have 0.
     pub by_class: Vec<u32>,
     /// Ready nodes by datacenter.
@@ -177,7 +177,7 @@ pub struct ReadyNodes {
     pub in_pool: i64,
 }
 
-impl ReadyNodes {
+impl ReadyNodeCounts {
     /// Counts the nodes that a job can use.
     pub fn new(fleet: &Fleet, job: &Job) -> Self {
         let mut ready_nodes = Self { by_class: vec![0; fleet.classes().len()], ..Self::default() };

@@ -17,11 +17,11 @@ use crate::rank::binpack::ResourceAmount;
 pub fn fits_in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> bool {
     let Some(row_index) = placer.fleet.find(allocation.node_id) else { return false };
     let Some((node_row, node)) = placer.fleet.row(row_index).zip(placer.fleet.node(row_index)) else { return false };
-    if feasible::check_all(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
+    if feasible::check_class_and_node(ask, node).is_err() || !satisfies_distinct(placer, ask, allocation, node) {
         return false;
     }
     let own_usage =
-        ResourceAmount::from_footprint(&ComparableResources::from_resources(&allocation.allocated_resources));
+        ResourceAmount::from_comparable(&ComparableResources::from_resources(&allocation.allocated_resources));
     node_row.used.minus(own_usage).exceeded_dimension(amount_on_node(ask, node), node_row.capacity).is_none()
 }
 

@@ -12,7 +12,7 @@ use nomadd_model::{Eligibility, Node, NodeId, NodeStatus, SharedStr};
 use nomadd_state::{NodeChange, NodeRecord, NodeTable, State};
 
 use crate::rank::binpack::{Algorithm, ResourceAmount};
-use crate::rank::index::Entry;
+use crate::rank::index::ScoredNode;
 
 /// The node data that the placement loop reads.
 #[derive(Debug, Clone, Copy)]
@@ -107,7 +107,7 @@ pub struct Fleet {
 pub struct Buffers {
     u32_buffers: Vec<Vec<u32>>,
     /// Buffers for the entries of the index that ranks nodes by score.
-    pub entries: Vec<Vec<Entry>>,
+    pub entries: Vec<Vec<ScoredNode>>,
 }
 
 /// The number of resource asks whose scores are cached. A cluster tends to run the same few group sizes.

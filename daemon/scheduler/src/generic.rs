@@ -18,15 +18,15 @@ use nomadd_state::State;
 use crate::ask::Ask;
 use crate::dependencies::DependencyCheck;
 use crate::evaluation::EvaluationReport;
-use crate::feasible::ReadyNodes;
+use crate::feasible::ReadyNodeCounts;
 use crate::fits;
 use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
-use crate::reconcile::classify::mark_terminal;
-use crate::reconcile::deployment::{self, text};
-use crate::reconcile::names::allocation_index;
-use crate::reconcile::{self, GroupResult, PendingPlacement, ReconcileContext, Update, reconnect, reschedule};
+use crate::reconcile::classify::mark_stopped_as_lost;
+use crate::reconcile::deployment::{self, status_description};
+use crate::reconcile::names::allocation_name_index;
+use crate::reconcile::{self, GroupResult, PendingPlacement, ReconcileContext, UpdateKind, reconnect, reschedule};
 use crate::{Context, Outcome};
 
 /// Up to this many placements of a group get individual metrics.
@@ -48,7 +48,7 @@ pub(crate) fn process(
     let deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id);
     let mut deployments = deployments.rev().filter(|_| is_service);
     let latest_deployment = deployments.next().map(|latest| &**latest);
-    let (current_deployment, cancelled) = deployment::current(job.as_deref(), latest_deployment);
+    let (current_deployment, cancelled) = deployment::current_and_cancellation(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
 
     let node = |id: NodeId| state.node(id).cloned();
@@ -56,19 +56,19 @@ pub(crate) fn process(
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
     let cx = ReconcileContext {
         job: job.as_deref(),
-        batch: job.as_ref().is_some_and(|job| job.kind.is_batch()),
+        is_batch_job: job.as_ref().is_some_and(|job| job.kind.is_batch()),
         now: context.now,
         evaluation: evaluation.id,
         deployment: current_deployment,
         latest_deployment,
-        node: &node,
-        job_of: &job_of,
+        node_by_id: &node,
+        job_for_allocation: &job_of,
         followup_of: &followup_of,
     };
 
     // A stopped job does not need the fleet.
     let empty_job = Job::default();
-    let mut ids = Random::new(context.seed, evaluation.id);
+    let mut id_generator = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
     let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty_job), random);
     let dependency_check = DependencyCheck::new(state, job.as_deref());
@@ -76,11 +76,11 @@ pub(crate) fn process(
     let job_groups: HashMap<_, _> = job_groups.collect();
     let mut results: Vec<(SharedStr, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
-        report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
+        report.plan.stops.extend(mark_stopped_as_lost(&cx, &mut allocations));
         reconnect::keep_unknown_until_node_ready(&cx, &mut allocations);
         let group = job_groups.get(&name).copied();
         let mut classifier = UpdateClassifier::new(state, job.as_deref(), &name);
-        let mut new_id = || EvaluationId(ids.id());
+        let mut new_id = || EvaluationId(id_generator.next_id_bytes());
         let mut result = reconcile::group::reconcile(
             &cx,
             group,
@@ -95,7 +95,7 @@ pub(crate) fn process(
     }
 
     let mut deployment =
-        prepare_deployment(job.as_deref(), report, current_deployment, &mut results, context, &mut ids);
+        prepare_deployment(job.as_deref(), report, current_deployment, &mut results, context, &mut id_generator);
     let finished = finish_deployment(current_deployment, &results);
     report.plan.deployment_updates.extend(finished);
     for (name, result) in &mut results {
@@ -123,7 +123,7 @@ pub(crate) fn process(
                 // While canaries await promotion, the earlier version (the baseline) keeps the group at its count. It
                 // uses its own datacenters and node pool.
                 let saved_ready_nodes =
-                    std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, baseline_job));
+                    std::mem::replace(&mut placer.ready_nodes, ReadyNodeCounts::new(placer.fleet, baseline_job));
                 let (ask, deployment_id) = (&Ask::new(baseline_job, group, state), baseline_placements.deployment);
                 GroupPlacement {
                     report,
@@ -131,7 +131,7 @@ pub(crate) fn process(
                     ask,
                     deployment_id,
                     context,
-                    ids: &mut ids,
+                    id_generator: &mut id_generator,
                     state,
                     stopping_by_index: &mut stopping,
                 }
@@ -145,7 +145,7 @@ pub(crate) fn process(
                 ask,
                 deployment_id,
                 context,
-                ids: &mut ids,
+                id_generator: &mut id_generator,
                 state,
                 stopping_by_index: &mut stopping,
             }
@@ -165,7 +165,7 @@ pub(crate) fn process(
         }
     }
     drop(placer);
-    report.finish(state, &mut ids, context)
+    report.finish(state, &mut id_generator, context)
 }
 
 /// The allocations of a job by group. Every group of the job has an entry.
@@ -211,34 +211,34 @@ impl<'a> UpdateClassifier<'a> {
         Self { state, job, ask: None, group_name: group_name.clone(), is_destructive_by_version: BTreeMap::new() }
     }
 
-    pub(crate) fn decide(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) -> Update {
-        let Some(job) = self.job else { return Update::Ignore };
+    pub(crate) fn decide(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) -> UpdateKind {
+        let Some(job) = self.job else { return UpdateKind::Ignore };
         if allocation.belongs_to_job_version(job) {
-            return Update::Ignore;
+            return UpdateKind::Ignore;
         }
         let old = self.state.job_for_allocation(allocation).cloned();
-        let Some(old) = old else { return Update::Destructive };
+        let Some(old) = old else { return UpdateKind::Destructive };
         let name = &self.group_name;
         let destructive = *self
             .is_destructive_by_version
             .entry((allocation.job_create_index, allocation.job_version))
             .or_insert_with(|| tasks_updated(&old, job, name).is_some());
         if destructive {
-            return Update::Destructive;
+            return UpdateKind::Destructive;
         }
         if reconcile::classify::is_terminal(allocation) {
-            return Update::Ignore;
+            return UpdateKind::Ignore;
         }
-        let Some(node) = self.state.node(allocation.node_id) else { return Update::Destructive };
+        let Some(node) = self.state.node(allocation.node_id) else { return UpdateKind::Destructive };
         if !crate::feasible::is_in_pool_and_datacenters(job, node) {
-            return Update::Destructive;
+            return UpdateKind::Destructive;
         }
-        let Some(group) = job.group(&self.group_name) else { return Update::Destructive };
+        let Some(group) = job.group(&self.group_name) else { return UpdateKind::Destructive };
         if old.group(&self.group_name).is_some_and(|old_group| old_group.max_run_duration != group.max_run_duration) {
-            return Update::InPlace;
+            return UpdateKind::InPlace;
         }
         let ask = self.ask.get_or_insert_with(|| Ask::new(job, group, self.state));
-        if fits::fits_in_place(placer, ask, allocation) { Update::InPlace } else { Update::Destructive }
+        if fits::fits_in_place(placer, ask, allocation) { UpdateKind::InPlace } else { UpdateKind::Destructive }
     }
 }
 
@@ -249,13 +249,14 @@ fn prepare_deployment(
     current: Option<&Deployment>,
     results: &mut [(SharedStr, GroupResult)],
     context: &Context,
-    ids: &mut Random,
+    id_generator: &mut Random,
 ) -> Option<Deployment> {
     let mut deployment = current.cloned();
     for (name, result) in results {
         let (Some(job), Some(group_state)) = (job, result.deployment.take()) else { continue };
-        let target = deployment
-            .get_or_insert_with(|| new_deployment(DeploymentId(ids.id()), job, report.evaluation.priority, context));
+        let target = deployment.get_or_insert_with(|| {
+            new_deployment(DeploymentId(id_generator.next_id_bytes()), job, report.evaluation.priority, context)
+        });
         target.task_groups.insert(name.clone(), group_state);
         if current.is_none() {
             deployment::running_description(target).clone_into(&mut target.status_description);
@@ -278,7 +279,7 @@ pub(crate) fn new_deployment(id: DeploymentId, job: &Job, priority: i64, context
         job_version: job.version,
         namespace: job.namespace.clone(),
         status: DeploymentStatus::Running,
-        status_description: text::RUNNING.to_owned(),
+        status_description: status_description::RUNNING.to_owned(),
         ..Deployment::default()
     }
 }
@@ -290,7 +291,7 @@ fn finish_deployment(
 ) -> Option<DeploymentStatusUpdate> {
     let current = current
         .filter(|deployment| deployment.status == DeploymentStatus::Running && !deployment.task_groups.is_empty())?;
-    results.iter().all(|(_, result)| result.complete).then(|| deployment::success(current.id))
+    results.iter().all(|(_, result)| result.complete).then(|| deployment::success_update(current.id))
 }
 
 /// Adds a group's stops, status changes and in-place updates to the plan.
@@ -310,7 +311,7 @@ fn apply_changes(
             desired_status: if change.stop { DesiredStatus::Stop } else { DesiredStatus::Run },
             desired_description: change.description.into(),
             client_status: change.client_status,
-            followup_eval_id: change.followup,
+            followup_eval_id: change.followup_eval_id,
             rescheduled: false,
         });
     }
@@ -331,7 +332,7 @@ struct GroupPlacement<'a, 'b, 'c> {
     ask: &'b Ask<'a>,
     deployment_id: DeploymentId,
     context: &'b Context,
-    ids: &'b mut Random,
+    id_generator: &'b mut Random,
     state: &'a State,
     /// Built on first use, and shared by all groups of the job.
     stopping_by_index: &'b mut Option<StoppingAllocations>,
@@ -417,7 +418,7 @@ impl GroupPlacement<'_, '_, '_> {
             }
             return false;
         };
-        let id = self.ids.allocation_id();
+        let id = self.id_generator.allocation_id();
         if let Some((allocation, description)) = replaced {
             self.report.plan.stops.push(AllocationStop {
                 id: allocation.id,
@@ -451,7 +452,7 @@ impl GroupPlacement<'_, '_, '_> {
                 .filter(|allocation| allocation.desired_status.is_terminal() && state.holds_resources(allocation));
             for allocation in stopping {
                 by_index
-                    .entry((allocation.task_group.clone(), allocation_index(allocation)))
+                    .entry((allocation.task_group.clone(), allocation_name_index(allocation)))
                     .or_default()
                     .push(allocation.clone());
             }

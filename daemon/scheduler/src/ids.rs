@@ -59,7 +59,7 @@ impl Random {
     }
 
     /// The bytes of a new id.
-    pub fn id(&mut self) -> [u8; 16] {
+    pub fn next_id_bytes(&mut self) -> [u8; 16] {
         let mut bytes = [0; 16];
         let (high, low) = bytes.split_at_mut(8);
         high.copy_from_slice(&self.next_u64().to_be_bytes());
@@ -71,7 +71,7 @@ impl Random {
     /// nodes of the state's ordered maps on every server. Their eight-digit short forms are unique within the
     /// evaluation, and collide with others no more often than random IDs do.
     pub fn allocation_id(&mut self) -> AllocationId {
-        let mut id = self.id();
+        let mut id = self.next_id_bytes();
         let number = self.allocation_count;
         self.allocation_count = number.wrapping_add(1);
         if let Some(number) = number.checked_sub(FULLY_RANDOM_IDS) {

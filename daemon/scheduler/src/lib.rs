@@ -28,7 +28,7 @@ pub mod why;
 
 pub use dependencies::dependencies;
 use evaluation::EvaluationReport;
-pub use evaluation::{is_empty_plan, max_attempts_outcome, text};
+pub use evaluation::{is_empty_plan, max_attempts_outcome, status_description};
 use fleet::Fleet;
 pub use why::{Explanation, why};
 
@@ -49,7 +49,7 @@ pub struct Outcome {
     /// The evaluation with its new status and counts. It is valid only if the whole plan commits.
     pub evaluation: Evaluation,
     /// Blocked and follow-up evaluations to write with it.
-    pub created: Vec<Evaluation>,
+    pub created_evaluations: Vec<Evaluation>,
     /// The planned changes per group, for `job plan`.
     pub annotations: Option<PlanAnnotations>,
 }
@@ -64,7 +64,7 @@ pub const fn max_attempts(kind: nomadd_model::JobType) -> u32 {
 
 /// Whether a job has no allocations and needs none, as after it was scaled to zero, stopped or purged. Evaluating it
 /// takes microseconds and reads no node, so the caller need not use another thread.
-pub fn is_idle(state: &State, namespace: &str, job_id: &str) -> bool {
+pub fn job_needs_no_nodes(state: &State, namespace: &str, job_id: &str) -> bool {
     let needs_allocations = |job: &nomadd_model::Job| {
         job.kind.is_system() || (!job.stop && job.task_groups.iter().any(|group| group.count != 0))
     };
@@ -92,7 +92,7 @@ impl Scheduler {
             evaluation.status = EvaluationStatus::Failed;
             evaluation.status_description =
                 SharedStr::from(format!("scheduler cannot handle '{}' evaluation reason", evaluation.triggered_by));
-            return Outcome { plan: None, evaluation, created: Vec::new(), annotations: None };
+            return Outcome { plan: None, evaluation, created_evaluations: Vec::new(), annotations: None };
         }
         let job = state.job(&evaluation.namespace, &evaluation.job_id);
         let plan = Plan {

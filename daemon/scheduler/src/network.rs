@@ -28,7 +28,7 @@ pub struct PortTable {
 #[derive(Debug, Clone, Default)]
 struct Address {
     ip: SharedStr,
-    alias: String,
+    host_network: String,
     device: String,
     reserved: Vec<(i64, i64)>,
     used: BTreeSet<i64>,
@@ -65,7 +65,7 @@ impl PortTable {
             for NodeNetworkAddress { address, alias, reserved_ports, .. } in &network.addresses {
                 addresses.push(Address {
                     ip: SharedStr::from(address),
-                    alias: alias.clone(),
+                    host_network: alias.clone(),
                     device: network.device.clone(),
                     reserved: parse_ranges(reserved_ports),
                     used: BTreeSet::new(),
@@ -77,7 +77,7 @@ impl PortTable {
             for network in resources.networks.iter().filter(|network| !network.ip.is_empty()) {
                 addresses.push(Address {
                     ip: SharedStr::from(&network.ip),
-                    alias: "default".to_owned(),
+                    host_network: "default".to_owned(),
                     device: network.device.clone(),
                     ..Address::default()
                 });
@@ -109,7 +109,7 @@ impl PortTable {
     }
 
     /// Marks the ports of an allocation as taken.
-    pub fn add(&mut self, resources: &AllocatedResources) {
+    pub fn mark_allocated_ports(&mut self, resources: &AllocatedResources) {
         let requested_ports = || {
             let networks = resources.shared.networks.iter();
             networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports))
@@ -132,7 +132,7 @@ impl PortTable {
         let is_unknown_address = !self.addresses.iter().any(|address| &*address.ip == ip);
         let is_default = matches!(host_network, "" | "default");
         let is_affected = |address: &Address| match is_unknown_address {
-            true => is_default || address.alias == host_network,
+            true => is_default || address.host_network == host_network,
             false => &*address.ip == ip,
         };
         for address in self.addresses.iter_mut().filter(|address| is_affected(address)) {
@@ -144,8 +144,9 @@ impl PortTable {
     /// as in the state machine's collision check.
     fn is_free(&self, address: &Address, port: i64) -> bool {
         let is_reserved = |ranges: &[(i64, i64)]| ranges.iter().any(|(low, high)| (*low..=*high).contains(&port));
-        let mut aliases = self.addresses.iter().filter(|other| other.ip == address.ip);
-        !is_reserved(&self.reserved) && !aliases.any(|other| other.used.contains(&port) || is_reserved(&other.reserved))
+        let mut same_ip_addresses = self.addresses.iter().filter(|other| other.ip == address.ip);
+        !is_reserved(&self.reserved)
+            && !same_ip_addresses.any(|other| other.used.contains(&port) || is_reserved(&other.reserved))
     }
 
     /// Assigns the ports of a network. On error, the table is unchanged.
@@ -203,20 +204,22 @@ impl PortTable {
         });
     }
 
-    fn addresses_of(&self, port: &Port) -> Result<Vec<usize>, PortError> {
-        let alias = if port.host_network.is_empty() { "default" } else { &port.host_network };
+    fn address_indexes_for(&self, port: &Port) -> Result<Vec<usize>, PortError> {
+        let host_network = if port.host_network.is_empty() { "default" } else { &port.host_network };
         let found: Vec<usize> = self
             .addresses
             .iter()
             .enumerate()
-            .filter(|(_, address)| address.alias == alias || alias == "default" && address.alias.is_empty())
+            .filter(|(_, address)| {
+                address.host_network == host_network || host_network == "default" && address.host_network.is_empty()
+            })
             .map(|(address_index, _)| address_index)
             .collect();
-        if found.is_empty() { Err(PortError::NoAddress(alias.to_owned())) } else { Ok(found) }
+        if found.is_empty() { Err(PortError::NoAddress(host_network.to_owned())) } else { Ok(found) }
     }
 
     fn find_static(&self, port: &Port) -> Result<usize, PortError> {
-        let addresses = self.addresses_of(port)?;
+        let addresses = self.address_indexes_for(port)?;
         if !(0..=MAX_PORT).contains(&port.value) {
             return Err(PortError::OutOfRange(port.value));
         }
@@ -232,7 +235,7 @@ impl PortTable {
 
     fn find_dynamic(&self, port: &Port, random: &mut Random) -> Result<(usize, i64), PortError> {
         let (low, high) = self.dynamic_range;
-        for address_index in self.addresses_of(port)? {
+        for address_index in self.address_indexes_for(port)? {
             let Some(address) = self.addresses.get(address_index) else { continue };
             for _ in 0..RANDOM_ATTEMPTS {
                 let value = low + random.below((high - low).max(1) as u64) as i64;
@@ -304,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_under_one_alias_is_unavailable_under_all() {
+    fn a_port_in_use_in_one_host_network_is_unavailable_in_all_with_its_address() {
         let mut node = node(&[("10.0.0.1", "default"), ("10.0.0.1", "public")]);
         node.node_resources.node_networks[0].addresses[1].reserved_ports = "80".into();
         let mut table = PortTable::new(&node);
@@ -322,7 +325,7 @@ mod tests {
         let mut allocated = AllocatedResources::default();
         allocated.shared.ports = ports;
         let mut table = PortTable::new(&node(&[("10.0.0.2", "default")]));
-        table.add(&allocated);
+        table.mark_allocated_ports(&allocated);
         assert_eq!(table.assign(&ask, &mut random()).unwrap_err().to_string(), "reserved port collision http=8080");
     }
 
@@ -335,7 +338,7 @@ mod tests {
         (allocated.shared.networks, allocated.shared.ports) = (vec![network], ports);
         // The host network returns with another address.
         let mut table = PortTable::new(&node(&[private, ("10.8.0.2", "vpn")]));
-        table.add(&allocated);
+        table.mark_allocated_ports(&allocated);
         assert_eq!(table.assign(&ask, &mut random()).unwrap_err().to_string(), "reserved port collision http=8080");
         table.assign(&static_port("http", 8080, ""), &mut random()).unwrap();
     }

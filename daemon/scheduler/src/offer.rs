@@ -35,7 +35,7 @@ impl ResourceTable {
     }
 
     fn add(&mut self, resources: &AllocatedResources) {
-        self.ports.add(resources);
+        self.ports.mark_allocated_ports(resources);
         self.devices.add(resources);
         self.cores.extend(resources.tasks.values().flat_map(|task| &task.cpu.reserved_cores));
     }
@@ -86,7 +86,7 @@ impl ResourceTable {
                 let requested = usize::try_from(task.resources.cores).unwrap_or_default();
                 let cores: Vec<u16> = free.by_ref().take(requested).collect();
                 if let Some(task_resources) = resources.tasks.get_mut(&task.name) {
-                    task_resources.cpu.cpu_shares = core_shares(node, cores.len());
+                    task_resources.cpu.cpu_shares = mhz_of_cores(node, cores.len());
                     task_resources.cpu.reserved_cores = cores;
                 }
             }
@@ -118,7 +118,7 @@ pub fn usable_cores(node: &Node) -> Vec<u16> {
 }
 
 /// The MHz of that many cores.
-pub fn core_shares(node: &Node, cores: usize) -> i64 {
+pub fn mhz_of_cores(node: &Node, cores: usize) -> i64 {
     let cpu = &node.node_resources.cpu;
     let total = i64::try_from(cpu.total_cpu_cores).unwrap_or_default();
     if total <= 0 { 0 } else { cpu.cpu_shares / total * i64::try_from(cores).unwrap_or_default() }
@@ -128,7 +128,7 @@ pub fn core_shares(node: &Node, cores: usize) -> i64 {
 pub fn amount_on_node(ask: &Ask<'_>, node: &Node) -> ResourceAmount {
     let mut amount = ask.resource_amount;
     if ask.cores > 0 {
-        amount.cpu += core_shares(node, ask.cores);
+        amount.cpu += mhz_of_cores(node, ask.cores);
     }
     amount
 }

@@ -12,7 +12,7 @@ use nomadd_state::{ComparableResources, State};
 
 use crate::ask::Ask;
 use crate::feasible::volumes::PlannedVolumes;
-use crate::feasible::{self, ReadyNodes};
+use crate::feasible::{self, ReadyNodeCounts};
 use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::offer::ResourceTable;
@@ -31,7 +31,7 @@ pub struct Placer<'a> {
     /// Its nodes.
     pub fleet: &'a mut Fleet,
     /// Counts of the nodes that the job can use.
-    pub ready_nodes: ReadyNodes,
+    pub ready_nodes: ReadyNodeCounts,
     /// The source of IDs and random choices.
     pub random: Random,
     job: &'a Job,
@@ -80,7 +80,7 @@ pub struct PlacementRequest {
 impl<'a> Placer<'a> {
     /// Creates a placer for a job.
     pub fn new(state: &'a State, fleet: &'a mut Fleet, job: &'a Job, random: Random) -> Self {
-        if !crate::is_idle(state, &job.namespace, &job.id) {
+        if !crate::job_needs_no_nodes(state, &job.namespace, &job.id) {
             fleet.refresh(state);
         }
         let configuration = state.scheduler_configuration();
@@ -94,7 +94,7 @@ impl<'a> Placer<'a> {
             }
         }
         Self {
-            ready_nodes: ReadyNodes::new(fleet, job),
+            ready_nodes: ReadyNodeCounts::new(fleet, job),
             state,
             fleet,
             random,
@@ -152,7 +152,7 @@ impl<'a> Placer<'a> {
             return;
         }
         let amount =
-            ResourceAmount::from_footprint(&ComparableResources::from_resources(&allocation.allocated_resources));
+            ResourceAmount::from_comparable(&ComparableResources::from_resources(&allocation.allocated_resources));
         let (amount, count) = if add { (amount, 1) } else { (ResourceAmount::default().minus(amount), -1) };
         self.fleet.add_usage(row, amount, count);
         self.resource_tables.remove(&row);

@@ -104,7 +104,7 @@ fn victims_on(run: &PlacementRun<'_, '_>, placer: &Placer<'_>, row: u32) -> Opti
     let binpack_score = binpack::fit_score(placer.algorithm(), used, node_row.capacity);
     let score = match victims.is_empty() {
         true => binpack_score,
-        false => (binpack_score + binpack::preemption(victims.iter().map(|victim| victim.priority))) / 2.0,
+        false => (binpack_score + binpack::preemption_score(victims.iter().map(|victim| victim.priority))) / 2.0,
     };
     Some((score, victims))
 }
@@ -146,7 +146,7 @@ fn evict_and_place(
                 run.undo_stop(placer, &victim.allocation);
             }
             if choice.is_none() {
-                run.recheck(placer, row, request);
+                run.recompute_exclusion(placer, row, request);
             }
         }
     }
@@ -186,8 +186,8 @@ fn spare_unneeded_victims(
 
 /// Whether the victim holds a port, core or device.
 fn holds_exclusive_resources(victim: &Victim) -> bool {
-    let footprint = ComparableResources::from_resources(&victim.allocation.allocated_resources);
-    !(footprint.ports.is_empty() && footprint.cores.is_empty() && footprint.devices.is_empty())
+    let resources = ComparableResources::from_resources(&victim.allocation.allocated_resources);
+    !(resources.ports.is_empty() && resources.cores.is_empty() && resources.devices.is_empty())
 }
 
 /// The possible victims on a node: other jobs' allocations of sufficiently lower priority, lowest first.
@@ -215,7 +215,7 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
     Some(Victim {
         allocation: allocation.clone(),
         priority: job.priority,
-        amount: ResourceAmount::from_footprint(&ComparableResources::from_resources(&allocation.allocated_resources)),
+        amount: ResourceAmount::from_comparable(&ComparableResources::from_resources(&allocation.allocated_resources)),
         max_parallel_evictions: group
             .and_then(|group| group.migrate.as_ref())
             .map_or(0, |migrate| migrate.max_parallel),

@@ -45,7 +45,7 @@ pub struct ReconcileContext<'a> {
     /// The desired job, or `None` if it was purged.
     pub job: Option<&'a Job>,
     /// Whether this is a batch job, whose completed allocations are not replaced.
-    pub batch: bool,
+    pub is_batch_job: bool,
     /// The current time.
     pub now: Time,
     /// The evaluation that is processed.
@@ -55,9 +55,9 @@ pub struct ReconcileContext<'a> {
     /// The job's newest deployment, active or not.
     pub latest_deployment: Option<&'a Deployment>,
     /// Nodes by id.
-    pub node: &'a dyn Fn(NodeId) -> Option<Arc<Node>>,
+    pub node_by_id: &'a dyn Fn(NodeId) -> Option<Arc<Node>>,
     /// Looks up the job version that an allocation runs.
-    pub job_of: &'a dyn Fn(&Allocation) -> Option<Arc<Job>>,
+    pub job_for_allocation: &'a dyn Fn(&Allocation) -> Option<Arc<Job>>,
     /// Looks up an allocation's follow-up evaluation.
     pub followup_of: &'a dyn Fn(&Allocation) -> Option<Arc<Evaluation>>,
 }
@@ -83,7 +83,7 @@ impl ReconcileContext<'_> {
             !followup.status.is_terminal()
                 && followup.id != self.evaluation
                 && followup.triggered_by != Trigger::MaxDisconnectTimeout
-                && followup.wait_until > self.now.plus(reschedule::IMMEDIATE_WINDOW)
+                && followup.wait_until > self.now.plus(reschedule::IMMEDIATE_RESCHEDULE_WINDOW)
         })
     }
     /// Whether this evaluation is the allocation's follow-up.
@@ -92,19 +92,19 @@ impl ReconcileContext<'_> {
     }
     /// The disconnect rules of the job version that an allocation runs, which are the ones that its client applies.
     pub fn disconnect_rules(&self, allocation: &Allocation) -> DisconnectRules {
-        let running_job = (self.job_of)(allocation);
+        let running_job = (self.job_for_allocation)(allocation);
         let group = running_job.as_deref().and_then(|job| job.group(&allocation.task_group));
         group.map(TaskGroup::disconnect_rules).unwrap_or_default()
     }
     /// Whether an allocation runs the desired job version.
-    pub fn is_current(&self, allocation: &Allocation) -> bool {
+    pub fn runs_current_version(&self, allocation: &Allocation) -> bool {
         self.job.is_some_and(|job| allocation.belongs_to_job_version(job))
     }
 }
 
 /// The effect of a new job version on an allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Update {
+pub enum UpdateKind {
     /// No change is needed.
     Ignore,
     /// It keeps running under the new version.
@@ -140,7 +140,7 @@ pub struct AllocationChange {
     /// The client status to set on the client's behalf.
     pub client_status: Option<ClientStatus>,
     /// Its follow-up evaluation.
-    pub followup: EvaluationId,
+    pub followup_eval_id: EvaluationId,
 }
 
 /// A delayed follow-up evaluation.
@@ -173,7 +173,7 @@ pub struct GroupResult {
     /// Other allocations to place, in order.
     pub place: Vec<PendingPlacement>,
     /// Allocations to place with an earlier version, because the group's canaries have not been promoted.
-    pub baseline_placements: Option<(canary::Baseline, Vec<PendingPlacement>)>,
+    pub baseline_placements: Option<(canary::BaselineVersion, Vec<PendingPlacement>)>,
     /// Allocations to update in place.
     pub in_place: Vec<Arc<Allocation>>,
     /// Stops and status changes.
@@ -207,7 +207,7 @@ impl GroupResult {
             stop: true,
             description,
             client_status,
-            followup: EvaluationId::NONE,
+            followup_eval_id: EvaluationId::NONE,
         });
     }
 }

@@ -23,10 +23,10 @@ use crate::generic::{UpdateClassifier, allocations_by_group, new_deployment};
 use crate::ids::Random;
 use crate::placer::{NodeChoice, PlacementRequest, PlacementRun, Placer};
 use crate::reconcile::canary::is_canary;
-use crate::reconcile::classify::{self, is_expired, is_healthy, is_terminal, mark_terminal, needs_reconnect};
+use crate::reconcile::classify::{self, is_expired, is_healthy, is_terminal, mark_stopped_as_lost, needs_reconnect};
 use crate::reconcile::deployment::{self, update_strategy};
-use crate::reconcile::names::allocation_index;
-use crate::reconcile::{FollowUp, FollowUpKind, ReconcileContext, Update, reason, reconnect};
+use crate::reconcile::names::allocation_name_index;
+use crate::reconcile::{FollowUp, FollowUpKind, ReconcileContext, UpdateKind, reason, reconnect};
 use crate::target::Target;
 use crate::{Context, Outcome};
 
@@ -41,7 +41,7 @@ pub(crate) fn process(
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
     let mut deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id).rev();
     let latest_deployment = deployments.next().map(|deployment| &**deployment);
-    let (current, cancelled) = deployment::current(job.as_deref(), latest_deployment);
+    let (current, cancelled) = deployment::current_and_cancellation(job.as_deref(), latest_deployment);
     report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
     let empty_job = Job::default();
     let mut ids = Random::new(context.seed, evaluation.id);
@@ -52,30 +52,30 @@ pub(crate) fn process(
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
     let cx = ReconcileContext {
         job: job.as_deref(),
-        batch: job.as_ref().is_some_and(|job| job.kind.is_batch()),
+        is_batch_job: job.as_ref().is_some_and(|job| job.kind.is_batch()),
         now: context.now,
         evaluation: evaluation.id,
         deployment: current,
         latest_deployment,
-        node: &node,
-        job_of: &job_of,
+        node_by_id: &node,
+        job_for_allocation: &job_of,
         followup_of: &followup_of,
     };
     let blocked_at_index = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
-    let mut rollout = current.cloned();
+    let mut planned_deployment = current.cloned();
     let mut complete = true;
     let dependency_check = &DependencyCheck::new(state, job.as_deref());
     for (name, mut allocations) in
         allocations_by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref())
     {
-        report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
+        report.plan.stops.extend(mark_stopped_as_lost(&cx, &mut allocations));
         reconnect::keep_unknown_until_node_ready(&cx, &mut allocations);
         let group =
             job.as_deref().filter(|job| !job.stop).and_then(|job| job.group(&name)).filter(|group| group.count > 0);
         let mut partitioned = AllocationsByAction { blocked_at_index, ..AllocationsByAction::default() };
-        let mut updates = UpdateClassifier::new(state, job.as_deref(), &name);
+        let mut update_classifier = UpdateClassifier::new(state, job.as_deref(), &name);
         for allocation in allocations {
-            partitioned.classify_allocation(&cx, &mut placer, &mut updates, group, allocation);
+            partitioned.classify_allocation(&cx, &mut placer, &mut update_classifier, group, allocation);
         }
         partitioned.add_to_plan(report, &mut placer, &mut ids);
         let (Some(job), Some(group)) = (job.as_deref(), group) else {
@@ -84,7 +84,7 @@ pub(crate) fn process(
         };
         let ask = Ask::new(job, group, state);
         let stopping = std::mem::take(&mut partitioned.stopping);
-        let mut system_group = SystemGroup {
+        let mut group_placer = SystemGroupPlacer {
             report,
             placer: &mut placer,
             ask: &ask,
@@ -93,15 +93,17 @@ pub(crate) fn process(
             stopping,
             dependency_check,
         };
-        complete &= system_group.run(&cx, partitioned, &mut rollout, context);
+        complete &= group_placer.run(&cx, partitioned, &mut planned_deployment, context);
     }
-    if let Some(rollout) = rollout.as_mut().filter(|rollout| complete && is_deployment_complete(rollout)) {
+    if let Some(planned_deployment) =
+        planned_deployment.as_mut().filter(|planned_deployment| complete && is_deployment_complete(planned_deployment))
+    {
         match current {
-            Some(_) => report.plan.deployment_updates.push(deployment::success(rollout.id)),
+            Some(_) => report.plan.deployment_updates.push(deployment::success_update(planned_deployment.id)),
             // No node can run any group, and no later evaluation would record that.
             None => {
-                rollout.status = DeploymentStatus::Successful;
-                rollout.status_description = deployment::text::SUCCESSFUL.to_owned();
+                planned_deployment.status = DeploymentStatus::Successful;
+                planned_deployment.status_description = deployment::status_description::SUCCESSFUL.to_owned();
             }
         }
     }
@@ -111,10 +113,10 @@ pub(crate) fn process(
     {
         report.deployment_id = deployment.id;
     }
-    if let Some(rollout) = rollout {
-        report.deployment_id = rollout.id;
-        if current.is_none_or(|deployment| *deployment != rollout) {
-            report.plan.deployment = Some(rollout);
+    if let Some(planned_deployment) = planned_deployment {
+        report.deployment_id = planned_deployment.id;
+        if current.is_none_or(|deployment| *deployment != planned_deployment) {
+            report.plan.deployment = Some(planned_deployment);
         }
     }
     drop(placer);
@@ -122,9 +124,9 @@ pub(crate) fn process(
 }
 
 /// Whether a deployment is running and all its allocations are healthy.
-fn is_deployment_complete(rollout: &Deployment) -> bool {
-    rollout.status == DeploymentStatus::Running
-        && rollout.task_groups.keys().all(|name| deployment::is_healthy(rollout, name))
+fn is_deployment_complete(planned_deployment: &Deployment) -> bool {
+    planned_deployment.status == DeploymentStatus::Running
+        && planned_deployment.task_groups.keys().all(|name| deployment::is_healthy(planned_deployment, name))
 }
 
 /// The allocations of one group, partitioned by the action that they need.
@@ -141,7 +143,7 @@ struct AllocationsByAction {
     destructive: Vec<Arc<Allocation>>,
     in_place: Vec<Arc<Allocation>>,
     stops: Vec<(Arc<Allocation>, &'static str, Option<ClientStatus>)>,
-    unknown: Vec<(Arc<Allocation>, Time)>,
+    to_mark_unknown: Vec<(Arc<Allocation>, Time)>,
     reconnected: Vec<Arc<Allocation>>,
     has_current_version: bool,
     desired_updates: DesiredUpdates,
@@ -152,12 +154,12 @@ impl AllocationsByAction {
         &mut self,
         cx: &ReconcileContext<'_>,
         placer: &mut Placer<'_>,
-        updates: &mut UpdateClassifier<'_>,
+        update_classifier: &mut UpdateClassifier<'_>,
         group: Option<&TaskGroup>,
         allocation: Arc<Allocation>,
     ) {
-        self.has_current_version |= cx.is_current(&allocation);
-        let node = (cx.node)(allocation.node_id);
+        self.has_current_version |= cx.runs_current_version(&allocation);
+        let node = (cx.node_by_id)(allocation.node_id);
         let node_is_down = node.as_ref().is_none_or(|node| node.status == NodeStatus::Down);
         if is_terminal(&allocation) {
             if placer.state.holds_resources(&allocation) {
@@ -171,7 +173,7 @@ impl AllocationsByAction {
             return;
         }
         // A purged service job of the same name may have left several on one node. At most one has index 0.
-        if group.is_none() || allocation_index(&allocation) != 0 {
+        if group.is_none() || allocation_name_index(&allocation) != 0 {
             self.stops.push((allocation, reason::NOT_NEEDED, None));
             return;
         }
@@ -182,7 +184,7 @@ impl AllocationsByAction {
             return;
         }
         if node.as_ref().is_some_and(|node| node.status == NodeStatus::Disconnected) {
-            self.disconnect(cx, allocation);
+            self.classify_disconnected(cx, allocation);
             return;
         }
         // An ineligible node keeps its allocations. A node that has left the job's pool or datacenters does not.
@@ -195,17 +197,17 @@ impl AllocationsByAction {
             self.desired_updates.reconnect += 1;
             self.reconnected.push(allocation.clone());
         }
-        match if ready.is_some() { updates.decide(placer, &allocation) } else { Update::Ignore } {
-            Update::Ignore => {
+        match if ready.is_some() { update_classifier.decide(placer, &allocation) } else { UpdateKind::Ignore } {
+            UpdateKind::Ignore => {
                 self.desired_updates.ignore += 1;
                 self.retained.insert(allocation.node_id, allocation);
             }
-            Update::InPlace => {
+            UpdateKind::InPlace => {
                 self.desired_updates.in_place_update += 1;
                 self.retained.insert(allocation.node_id, allocation.clone());
                 self.in_place.push(allocation);
             }
-            Update::Destructive => self.destructive.push(allocation),
+            UpdateKind::Destructive => self.destructive.push(allocation),
         }
     }
 
@@ -220,7 +222,7 @@ impl AllocationsByAction {
         let failed_while_blocked = failed
             && allocation.next_allocation.is_none()
             && self.blocked_at_index.is_some_and(|index| allocation.create_index > index);
-        if (cx.batch && ran || failed_while_blocked) && cx.is_current(&allocation) {
+        if (cx.is_batch_job && ran || failed_while_blocked) && cx.runs_current_version(&allocation) {
             self.desired_updates.ignore += 1;
             self.retained.insert(allocation.node_id, allocation);
         } else if !stopped && allocation.next_allocation.is_none()
@@ -238,7 +240,7 @@ impl AllocationsByAction {
         }
     }
 
-    fn disconnect(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
+    fn classify_disconnected(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
         let Some(lost_after) = cx.disconnect_rules(&allocation).lost_after else {
             self.stops.push((allocation, reason::LOST, Some(ClientStatus::Lost)));
             return;
@@ -252,7 +254,7 @@ impl AllocationsByAction {
             ClientStatus::Running | ClientStatus::Pending => {
                 self.desired_updates.disconnect += 1;
                 self.retained.insert(allocation.node_id, allocation.clone());
-                self.unknown.push((allocation, cx.now.plus(lost_after)));
+                self.to_mark_unknown.push((allocation, cx.now.plus(lost_after)));
             }
             _ => {
                 self.desired_updates.ignore += 1;
@@ -266,13 +268,13 @@ impl AllocationsByAction {
         self.desired_updates.stop += self.stops.len() as u64;
         for (allocation, description, client_status) in self.stops.drain(..) {
             placer.stop(&allocation);
-            report.plan.stops.push(AllocationStop { client_status, ..stop(&allocation, description) });
+            report.plan.stops.push(AllocationStop { client_status, ..new_allocation_stop(&allocation, description) });
         }
-        for (allocation, due_at) in self.unknown.drain(..) {
+        for (allocation, due_at) in self.to_mark_unknown.drain(..) {
             let existing =
                 report.follow_ups.iter().find(|follow_up| follow_up.due_at == due_at).map(|follow_up| follow_up.id);
             let id = existing.unwrap_or_else(|| {
-                let id = EvaluationId(ids.id());
+                let id = EvaluationId(ids.next_id_bytes());
                 report.follow_ups.push(FollowUp { id, due_at, kind: FollowUpKind::Disconnect });
                 id
             });
@@ -280,20 +282,20 @@ impl AllocationsByAction {
                 desired_status: DesiredStatus::Run,
                 client_status: Some(ClientStatus::Unknown),
                 followup_eval_id: id,
-                ..stop(&allocation, reason::UNKNOWN)
+                ..new_allocation_stop(&allocation, reason::UNKNOWN)
             });
         }
         for allocation in self.reconnected.drain(..) {
             report.plan.stops.push(AllocationStop {
                 desired_status: DesiredStatus::Run,
                 client_status: Some(ClientStatus::Running),
-                ..stop(&allocation, "")
+                ..new_allocation_stop(&allocation, "")
             });
         }
     }
 }
 
-fn stop(allocation: &Allocation, description: &str) -> AllocationStop {
+fn new_allocation_stop(allocation: &Allocation, description: &str) -> AllocationStop {
     AllocationStop {
         id: allocation.id,
         desired_status: DesiredStatus::Stop,
@@ -320,11 +322,11 @@ fn is_excluded(ask: &Ask<'_>, state: &State, allocation: &Allocation) -> bool {
         matches!(target, Target::Meta(_) | Target::NodeClass | Target::NodePool | Target::Datacenter | Target::NodeName)
     };
     let excludes = |rule: &Rule| is_new(rule) || is_set_by_operator(&rule.left) || is_set_by_operator(&rule.right);
-    feasible::check_all(&old, node).is_ok() || ask.rules().any(|rule| !rule.matches(node) && excludes(rule))
+    feasible::check_class_and_node(&old, node).is_ok() || ask.rules().any(|rule| !rule.matches(node) && excludes(rule))
 }
 
 /// Places one group on all nodes.
-struct SystemGroup<'a, 'b, 'c> {
+struct SystemGroupPlacer<'a, 'b, 'c> {
     report: &'b mut EvaluationReport<'c>,
     placer: &'b mut Placer<'a>,
     ask: &'b Ask<'a>,
@@ -335,13 +337,13 @@ struct SystemGroup<'a, 'b, 'c> {
     dependency_check: &'b DependencyCheck,
 }
 
-impl SystemGroup<'_, '_, '_> {
+impl SystemGroupPlacer<'_, '_, '_> {
     /// Returns whether nothing is left to do.
     fn run(
         &mut self,
         cx: &ReconcileContext<'_>,
         mut partitioned: AllocationsByAction,
-        rollout: &mut Option<Deployment>,
+        planned_deployment: &mut Option<Deployment>,
         context: &Context,
     ) -> bool {
         let group = self.ask.group;
@@ -357,7 +359,7 @@ impl SystemGroup<'_, '_, '_> {
             infeasible.into_iter().partition(|allocation| is_excluded(ask, state, allocation));
         for allocation in &excluded {
             run.stop(self.placer, allocation);
-            self.report.plan.stops.push(stop(allocation, reason::NOT_NEEDED));
+            self.report.plan.stops.push(new_allocation_stop(allocation, reason::NOT_NEEDED));
         }
         partitioned.desired_updates.stop += excluded.len() as u64;
         partitioned.desired_updates.ignore += temporarily_unfit.len() as u64;
@@ -373,7 +375,7 @@ impl SystemGroup<'_, '_, '_> {
             })
             .collect();
         let mut to_place: Vec<u32> = vacant_rows.iter().copied().filter(|row| run.is_feasible(*row)).collect();
-        self.add_to_deployment(cx, &partitioned, to_update.len(), rollout, context);
+        self.add_to_deployment(cx, &partitioned, to_update.len(), planned_deployment, context);
         let in_deployment = |existing: &&Arc<Allocation>| Some(existing.deployment_id) == self.deployment_id;
         let not_yet_healthy =
             partitioned.retained.values().filter(in_deployment).filter(|existing| !is_healthy(existing)).count();
@@ -388,7 +390,7 @@ impl SystemGroup<'_, '_, '_> {
         }
         // A failed or paused deployment blocks replacements, but nodes without an allocation still get one.
         let is_blocked = deployment::blocks_progress(cx);
-        let canaries = self.missing_canaries(&partitioned, to_update.len(), rollout.as_mut());
+        let canaries = self.missing_canaries(&partitioned, to_update.len(), planned_deployment.as_mut());
         let mut remaining_updates = if is_blocked {
             0
         } else {
@@ -426,7 +428,7 @@ impl SystemGroup<'_, '_, '_> {
             match row.and_then(|row| self.place(&mut run, row, Some(allocation))) {
                 Some(placement) => {
                     remaining_updates -= 1;
-                    self.report.plan.stops.push(stop(allocation, reason::UPDATING));
+                    self.report.plan.stops.push(new_allocation_stop(allocation, reason::UPDATING));
                     batch.placements.push(Placement { canary: canaries.is_some(), ..placement });
                 }
                 None => {
@@ -446,7 +448,9 @@ impl SystemGroup<'_, '_, '_> {
         }
         let changed = updated_in_place + batch.placements.len() + waiting + withheld;
         // Exhausted nodes are not counted, or the deployment would wait for them until it fails.
-        let group_state = rollout.as_mut().and_then(|rollout| rollout.task_groups.get_mut(&group.name));
+        let group_state = planned_deployment
+            .as_mut()
+            .and_then(|planned_deployment| planned_deployment.task_groups.get_mut(&group.name));
         if let Some(group_state) = group_state.filter(|_| self.deployment_id.is_some()) {
             // An allocation that was healthy and is gone stays counted as healthy.
             group_state.desired_total = group_state.healthy_allocs + (not_yet_healthy + changed) as i64;
@@ -524,7 +528,7 @@ impl SystemGroup<'_, '_, '_> {
         let choice = choice.or_else(|| crate::preempt::place_on(run, placer, request, row));
         if choice.is_none() && !stopping.is_empty() {
             stopping.iter().for_each(|allocation| run.undo_stop(placer, allocation));
-            run.recheck(placer, row, request);
+            run.recompute_exclusion(placer, row, request);
         }
         choice
     }
@@ -533,21 +537,22 @@ impl SystemGroup<'_, '_, '_> {
     fn missing_canaries(
         &self,
         partitioned: &AllocationsByAction,
-        updates: usize,
-        rollout: Option<&mut Deployment>,
+        pending_updates: usize,
+        planned_deployment: Option<&mut Deployment>,
     ) -> Option<usize> {
-        let rollout = rollout.filter(|rollout| Some(rollout.id) == self.deployment_id)?;
-        let group_state = rollout
+        let planned_deployment =
+            planned_deployment.filter(|planned_deployment| Some(planned_deployment.id) == self.deployment_id)?;
+        let group_state = planned_deployment
             .task_groups
             .get_mut(&self.ask.group.name)
             .filter(|group_state| group_state.desired_canaries > 0 && !group_state.promoted)?;
         let placed = partitioned
             .retained
             .values()
-            .filter(|allocation| allocation.deployment_id == rollout.id && is_canary(allocation))
+            .filter(|allocation| allocation.deployment_id == planned_deployment.id && is_canary(allocation))
             .count();
         // Nodes may have left since the deployment started, and a promotion must stay possible.
-        group_state.desired_canaries = group_state.desired_canaries.min((placed + updates) as i64);
+        group_state.desired_canaries = group_state.desired_canaries.min((placed + pending_updates) as i64);
         Some(usize::try_from(group_state.desired_canaries).unwrap_or(0).saturating_sub(placed))
     }
 
@@ -579,28 +584,29 @@ impl SystemGroup<'_, '_, '_> {
         &mut self,
         cx: &ReconcileContext<'_>,
         partitioned: &AllocationsByAction,
-        updates: usize,
-        rollout: &mut Option<Deployment>,
+        pending_updates: usize,
+        planned_deployment: &mut Option<Deployment>,
         context: &Context,
     ) {
         let job = self.ask.job;
         let name = &self.ask.group.name;
         let Some(update) = update_strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
         if !cx.version_had_deployment(name)
-            && (!partitioned.has_current_version || updates > 0 || !partitioned.in_place.is_empty())
+            && (!partitioned.has_current_version || pending_updates > 0 || !partitioned.in_place.is_empty())
         {
-            let rollout = rollout.get_or_insert_with(|| {
-                new_deployment(DeploymentId(self.ids.id()), job, self.report.evaluation.priority, context)
+            let planned_deployment = planned_deployment.get_or_insert_with(|| {
+                new_deployment(DeploymentId(self.ids.next_id_bytes()), job, self.report.evaluation.priority, context)
             });
             // `canary` is a percentage of the nodes to update.
             let percent = usize::try_from(update.canary).ok().filter(|_| job.version > 0).unwrap_or(0).min(100);
-            let canaries = ((updates * percent).div_ceil(100) as i64).min(update.max_parallel);
-            rollout.task_groups.insert(name.clone(), deployment::state_for(update, 0, canaries));
+            let canaries = ((pending_updates * percent).div_ceil(100) as i64).min(update.max_parallel);
+            planned_deployment.task_groups.insert(name.clone(), deployment::initial_group_state(update, 0, canaries));
             if cx.deployment.is_none() {
-                deployment::running_description(rollout).clone_into(&mut rollout.status_description);
+                deployment::running_description(planned_deployment)
+                    .clone_into(&mut planned_deployment.status_description);
             }
         }
-        self.deployment_id = rollout
+        self.deployment_id = planned_deployment
             .as_ref()
             .filter(|deployment| deployment.status.is_active() && deployment.task_groups.contains_key(name))
             .map(|deployment| deployment.id);

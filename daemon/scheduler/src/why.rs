@@ -59,7 +59,7 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
         return explanations;
     }
     // Its children have the allocations.
-    if nomadd_state::is_parent(job) {
+    if nomadd_state::is_parent_job(job) {
         return explanations;
     }
     explanations.extend(explain_evaluations(state, job));
@@ -149,7 +149,9 @@ fn explain_group(
             .iter()
             .zip(state.nodes())
             .filter(|(row, node)| {
-                row.ready && feasible::is_in_pool_and_datacenters(job, node) && feasible::check_all(&ask, node).is_ok()
+                row.ready
+                    && feasible::is_in_pool_and_datacenters(job, node)
+                    && feasible::check_class_and_node(&ask, node).is_ok()
             })
             .count(),
         false => usize::try_from(group.count).unwrap_or(0),
@@ -160,7 +162,7 @@ fn explain_group(
     let failed = allocations.iter().filter(|allocation| is_failed_and_unreplaced(allocation)).count().min(missing);
     // A system job does not count the nodes that it cannot use, but those that only need an upgrade are worth naming.
     let awaits_upgrade = |node: &Arc<Node>| {
-        obstacles::check_scope(job, node).is_ok()
+        obstacles::check_readiness_and_location(job, node).is_ok()
             && !feasible::missing_features(&ask, node).is_empty()
             && ask.rules().all(|rule| rule.matches(node))
     };
@@ -244,18 +246,24 @@ fn format_command(name: &str, namespace: &str, arguments: &str) -> String {
 /// The deployment that the scheduler treats as current.
 fn current_deployment<'a>(state: &'a State, job: &Job) -> Option<&'a Deployment> {
     let latest = state.latest_deployment(&job.namespace, &job.id).map(|deployment| &**deployment);
-    deployment::current(Some(job), latest).0
+    deployment::current_and_cancellation(Some(job), latest).0
 }
 
-fn explain_deployment(state: &State, rollout: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
-    let Some(group_state) = rollout.task_groups.get(&group.name) else { return };
-    if deployment::is_canarying(Some(rollout), &group.name) {
-        let (healthy, desired) = (state.healthy_canaries(group_state), group_state.desired_canaries);
+fn explain_deployment(
+    state: &State,
+    current_deployment: &Deployment,
+    group: &TaskGroup,
+    explanation: &mut Explanation,
+) {
+    let Some(group_state) = current_deployment.task_groups.get(&group.name) else { return };
+    if deployment::is_canarying(Some(current_deployment), &group.name) {
+        let (healthy, desired) = (state.healthy_canary_count(group_state), group_state.desired_canaries);
         explanation
             .reasons
             .push(format!("the update waits for a promotion; {healthy} of {desired} canaries are healthy"));
         if healthy >= desired {
-            let promote = format_command("deployment promote", &rollout.namespace, &rollout.id.short());
+            let promote =
+                format_command("deployment promote", &current_deployment.namespace, &current_deployment.id.short());
             explanation.suggestions.push(format!("promote them with {promote}"));
         }
     }
@@ -267,7 +275,9 @@ fn explain_deployment(state: &State, rollout: &Deployment, group: &TaskGroup, ex
         ));
     } else if waiting > 0 && group.update.as_ref().is_some_and(|update| update.health_check == "manual") {
         explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set manually"));
-        explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", rollout.id));
+        explanation
+            .suggestions
+            .push(format!("set it with PUT /v1/deployment/allocation-health/{}", current_deployment.id));
     } else if waiting > 0 {
         let min_healthy_time = group.update.as_ref().map(|update| update.min_healthy_time).unwrap_or_default();
         explanation
@@ -296,15 +306,15 @@ fn explain_missing(
     }
     let total = nodes.len();
     let mut counts: BTreeMap<String, (usize, String)> = BTreeMap::new();
-    let mut record = |reason: String, help: String| {
-        counts.entry(reason).or_insert((0, help)).0 += 1;
+    let mut record = |reason: String, suggestion: String| {
+        counts.entry(reason).or_insert((0, suggestion)).0 += 1;
     };
     let (mut feasible_nodes, mut excluded) = (Vec::new(), Vec::new());
     let unplaced = volumes::UnplacedVolumes::new(state, ask);
     let mut general_findings = BTreeSet::new();
     for node in nodes {
-        if let Err((reason, help)) = obstacles::check_scope(job, node) {
-            record(reason, help);
+        if let Err((reason, suggestion)) = obstacles::check_readiness_and_location(job, node) {
+            record(reason, suggestion);
             continue;
         }
         let mut node_obstacles = obstacles::collect(ask, node);
@@ -313,8 +323,8 @@ fn explain_missing(
         let is_excluded = !node_obstacles.is_empty() || !volume_findings.is_empty();
         for finding in volume_findings {
             match finding {
-                volumes::Finding::General(reason, help) => drop(general_findings.insert((reason, help))),
-                volumes::Finding::PerNode(reason, help) => node_obstacles.push((reason, help)),
+                volumes::Finding::General(reason, suggestion) => drop(general_findings.insert((reason, suggestion))),
+                volumes::Finding::PerNode(reason, suggestion) => node_obstacles.push((reason, suggestion)),
             }
         }
         if is_excluded {
@@ -322,25 +332,25 @@ fn explain_missing(
         } else if !occupied_nodes.contains(&node.id) {
             feasible_nodes.push(node);
         }
-        node_obstacles.into_iter().for_each(|(reason, help)| record(reason, help));
+        node_obstacles.into_iter().for_each(|(reason, suggestion)| record(reason, suggestion));
     }
-    for (reason, help) in general_findings {
+    for (reason, suggestion) in general_findings {
         explanation.reasons.push(reason);
-        explanation.suggestions.push(help);
+        explanation.suggestions.push(suggestion);
     }
     explanation.suggestions.extend(obstacles::upgrade_advice(ask, &excluded));
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
-    for (reason, (count, help)) in counts {
+    for (reason, (count, suggestion)) in counts {
         explanation.reasons.push(format!("{count} of {total} nodes {reason}"));
-        if !help.is_empty() {
-            explanation.suggestions.push(help);
+        if !suggestion.is_empty() {
+            explanation.suggestions.push(suggestion);
         }
     }
     if !feasible_nodes.is_empty() {
         capacity::explain_resources(state, fleet, ask, &feasible_nodes, explanation);
     } else if occupied_nodes.is_empty() {
-        capacity::explain_size(fleet, ask, &excluded, explanation);
+        capacity::explain_capacity_also_missing(fleet, ask, &excluded, explanation);
     }
 }
 
@@ -423,16 +433,16 @@ fn assignment_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<
 fn explain_allocations(state: &State, job: &Job, allocations: &[&Arc<Allocation>], explanation: &mut Explanation) {
     let mut findings: BTreeMap<String, (String, Option<String>, usize)> = BTreeMap::new();
     for allocation in allocations {
-        for (text, help) in explain_allocation(state, job, allocation) {
-            findings.entry(text).or_insert_with(|| (allocation.id.short(), help, 0)).2 += 1;
+        for (text, suggestion) in explain_allocation(state, job, allocation) {
+            findings.entry(text).or_insert_with(|| (allocation.id.short(), suggestion, 0)).2 += 1;
         }
     }
-    for (text, (first_id, help, count)) in findings {
+    for (text, (first_id, suggestion, count)) in findings {
         explanation.reasons.push(match count {
             1 => format!("allocation {first_id}{text}"),
             _ => format!("allocation {first_id} (and {} more){text}", count - 1),
         });
-        explanation.suggestions.extend(help);
+        explanation.suggestions.extend(suggestion);
     }
 }
 
@@ -469,13 +479,13 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
         }
         ClientStatus::Unknown => {
             let is_unreachable = state.node(allocation.node_id).is_some_and(|node| node.status != NodeStatus::Ready);
-            let help = format!(
+            let suggestion = format!(
                 "if its host is permanently gone, `nomadctl operator api -X PUT /v1/node/{}/purge` reschedules its work \
                  elsewhere now",
                 allocation.node_id
             );
             let text = format!(" is unknown: node {} is disconnected", allocation.node_name);
-            findings.push((text, is_unreachable.then_some(help)));
+            findings.push((text, is_unreachable.then_some(suggestion)));
         }
         ClientStatus::Pending | ClientStatus::Running => {
             let node = state.node(allocation.node_id);
@@ -487,9 +497,9 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
                     findings.push(wait);
                     continue;
                 }
-                let help = logs_suggestion(allocation, name, task);
-                let text = if help.is_some() { "is restarting" } else { "has not started" };
-                findings.push((format!(": task {name} {text}: {}", last_cause(task)), help));
+                let suggestion = logs_suggestion(allocation, name, task);
+                let text = if suggestion.is_some() { "is restarting" } else { "has not started" };
+                findings.push((format!(": task {name} {text}: {}", last_cause(task)), suggestion));
             }
             findings.extend(services::failing_checks(state, allocation));
             if allocation.client_status == ClientStatus::Pending {

@@ -44,7 +44,7 @@ async fn run(jobs: usize, count: usize, nodes: usize) -> (f64, usize) {
     let directory =
         tempfile::tempdir_in(std::env::var("NOMADD_BENCH_DIR").unwrap_or_else(|_| "/var/tmp".into())).unwrap();
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    let runtime = Runtime::real(threads);
+    let runtime = Runtime::with_blocking_threads(threads);
     let raft_server = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
     let config =
         nomadd_raft::Config::new(directory.path().join("raft"), raft_server, Durability::Sync, runtime.clone());

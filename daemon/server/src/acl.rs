@@ -29,7 +29,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
-pub use auth_methods::{delete_auth_method, put_auth_method, redacted};
+pub use auth_methods::{delete_auth_method, put_auth_method, redacted_auth_method};
 pub use binding_rules::{delete_binding_rule, put_binding_rule};
 pub use bootstrap::bootstrap;
 pub use login::{login, oidc_auth_url, oidc_complete_auth};
@@ -44,7 +44,7 @@ pub const MISDIRECTED_REQUEST: u16 = 421;
 const MAX_NAME_BYTES: usize = 128;
 const MAX_DESCRIPTION_BYTES: usize = 256;
 /// The maximum number of policies of a role, and of policies or roles of a token.
-const MAX_LINKS: usize = 1024;
+const MAX_POLICIES_OR_ROLES: usize = 1024;
 
 /// A server's in-memory ACL state.
 #[derive(Debug, Default)]
@@ -54,24 +54,24 @@ pub(crate) struct AclState {
 }
 
 /// Returns Nomad's error if ACLs are disabled.
-pub fn require_enabled(server: &Server) -> EndpointResult<()> {
+pub fn require_acls_enabled(server: &Server) -> EndpointResult<()> {
     if server.config().acl.enabled { Ok(()) } else { Err(EndpointError::bad_request("ACL support disabled")) }
 }
 
 /// The authoritative region, unless it is this server's own.
-pub(crate) fn upstream_region(server: &Server) -> Option<&str> {
+pub(crate) fn remote_authoritative_region(server: &Server) -> Option<&str> {
     let config = server.config();
     Some(config.acl.authoritative_region.as_str()).filter(|region| !region.is_empty() && config.region != *region)
 }
 
 fn require_authoritative_region(server: &Server) -> EndpointResult<()> {
-    require_enabled(server)?;
-    upstream_region(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED_REQUEST, region)))
+    require_acls_enabled(server)?;
+    remote_authoritative_region(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED_REQUEST, region)))
 }
 
 /// Locks out other ACL writes, and returns a state that contains all earlier ones.
-async fn begin_write(server: &Server) -> EndpointResult<(MutexGuard<'_, ()>, Arc<State>)> {
-    require_enabled(server)?;
+async fn lock_acl_writes(server: &Server) -> EndpointResult<(MutexGuard<'_, ()>, Arc<State>)> {
+    require_acls_enabled(server)?;
     let guard = server.acl().write_lock.lock().await;
     server.read_barrier().await?;
     Ok((guard, server.state()))
@@ -99,7 +99,7 @@ fn is_uuid(text: &str) -> bool {
 }
 
 /// The `Hash` of an object, over the fields that a user sets, secrets excepted.
-fn hash(fields: &impl Serialize) -> Bytes {
+fn content_hash(fields: &impl Serialize) -> Bytes {
     Bytes(digest(&SHA256, &rmp_serde::to_vec(fields).unwrap_or_default()).as_ref().to_vec())
 }
 
@@ -119,7 +119,7 @@ impl ValidationErrors {
     }
 
     fn check_name(&mut self, name: &str) {
-        if !is_name(name) {
+        if !is_valid_name(name) {
             let truncated: String = name.chars().take(MAX_NAME_BYTES).collect();
             self.push(format!("invalid name '{truncated}': use 1 to {MAX_NAME_BYTES} letters, digits and dashes"));
         }
@@ -132,11 +132,11 @@ impl ValidationErrors {
     }
 
     /// Builds Nomad's error, which numbers the object because Nomad's RPC takes several.
-    fn finish(self, kind: &str) -> EndpointResult<()> {
-        self.finish_with(&format!("{kind} 0 invalid"))
+    fn into_result(self, kind: &str) -> EndpointResult<()> {
+        self.into_result_with_prefix(&format!("{kind} 0 invalid"))
     }
 
-    fn finish_with(self, prefix: &str) -> EndpointResult<()> {
+    fn into_result_with_prefix(self, prefix: &str) -> EndpointResult<()> {
         if self.0.is_empty() {
             return Ok(());
         }
@@ -145,6 +145,6 @@ impl ValidationErrors {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }

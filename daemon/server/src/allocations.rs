@@ -34,7 +34,7 @@ pub async fn stop(
     let allocation_job = state.job_for_allocation(allocation);
     let job = state.job(&allocation.namespace, &allocation.job_id).or(allocation_job);
     let job = job.ok_or_else(|| EndpointError::not_found("job not found"))?;
-    let mut eval = evaluation::for_job(job, Trigger::AllocStop, evaluation::new_id(&server.runtime().random));
+    let mut eval = evaluation::new_for_job(job, Trigger::AllocStop, evaluation::new_id(&server.runtime().random));
     if let Some(allocation_job) = allocation_job {
         eval.priority = allocation_job.priority;
     }

@@ -3,7 +3,7 @@
 //! The state machine rechecks every plan against the state at its position in the Raft log and keeps only what is still
 //! valid, so no node is overcommitted across a leader change. A plan that is already known to be stale is dropped here,
 //! to save a log entry. Preempted jobs get their evaluations in the same entry. A plan's weight is its estimated size
-//! in KiB; a plan that is too large for one entry is split (`split_off_excess`).
+//! in KiB; a plan that is too large for one entry is split (`split_at_entry_limit`).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::batch::BatchWriter;
 use crate::evaluation;
 
 /// A plan and the follow-up evaluations that it refers to.
-pub(crate) struct Submission {
+pub(crate) struct PlanSubmission {
     pub(crate) plan: Plan,
     pub(crate) evaluations: Vec<Evaluation>,
 }
@@ -29,20 +29,20 @@ pub(crate) struct PlanWriter {
 }
 
 impl BatchWriter for PlanWriter {
-    type Item = Submission;
+    type Item = PlanSubmission;
     type Output = PlanResult;
     type Metadata = usize;
     const MAX_IN_FLIGHT: usize = 4;
     const MAX_WEIGHT: usize = 4096;
 
-    fn weight(item: &Submission) -> usize {
+    fn weight(item: &PlanSubmission) -> usize {
         let placements: usize =
             item.plan.placements.iter().map(|batch| batch.placements.len() * placement_weight_kib(batch)).sum();
         1 + placements + item.plan.stops.len() + item.plan.in_place.len()
     }
 
     /// Rejects a plan for an outdated job version, which the state machine would drop entirely.
-    fn reject_early(&mut self, item: &Submission) -> Option<PlanResult> {
+    fn reject_early(&mut self, item: &PlanSubmission) -> Option<PlanResult> {
         let (plan, state) = (&item.plan, self.raft.state());
         let job = state.job(&plan.namespace, &plan.job_id)?;
         if (job.create_index, job.version) == (plan.job_create_index, plan.job_version) {
@@ -56,21 +56,21 @@ impl BatchWriter for PlanWriter {
         })
     }
 
-    fn command(&mut self, items: Vec<Submission>) -> (Command, usize) {
+    fn command(&mut self, items: Vec<PlanSubmission>) -> (Command, usize) {
         let count = items.len();
         let (mut plans, mut evaluations) = (Vec::with_capacity(count), Vec::new());
         let state = self.raft.state();
-        let mut victims = BTreeSet::new();
-        for Submission { plan, evaluations: follow_ups } in items {
+        let mut preempted_jobs = BTreeSet::new();
+        for PlanSubmission { plan, evaluations: follow_ups } in items {
             evaluations.extend(follow_ups);
             for preemption in &plan.preemptions {
                 if let Some(victim) = state.allocation(preemption.id) {
-                    victims.insert(NamespacedKey::new(&victim.namespace, &victim.job_id));
+                    preempted_jobs.insert(NamespacedKey::new(&victim.namespace, &victim.job_id));
                 }
             }
             plans.push(plan);
         }
-        evaluations.extend(evaluations_of_victims(&state, &victims, &self.random));
+        evaluations.extend(new_preemption_evaluations(&state, &preempted_jobs, &self.random));
         metrics::counter!("nomad.nomad.rpc.plan_write").increment(count as u64);
         (Command::PlanResults(PlanResults { plans, evaluations }), count)
     }
@@ -93,7 +93,7 @@ fn placement_weight_kib(batch: &PlacementBatch) -> usize {
 
 /// Removes the part of a plan that exceeds one log entry, and returns it as the plan for the following entries.
 /// Placements stay with the stops and preemptions that free their capacity.
-pub(crate) fn split_off_excess(plan: &mut Plan) -> Option<Plan> {
+pub(crate) fn split_at_entry_limit(plan: &mut Plan) -> Option<Plan> {
     let (mut remaining_weight, mut overflow) = (PlanWriter::MAX_WEIGHT, Vec::new());
     for batch in &mut plan.placements {
         let placement_weight = placement_weight_kib(batch);
@@ -138,9 +138,13 @@ pub(crate) fn split_off_excess(plan: &mut Plan) -> Option<Plan> {
     })
 }
 
-fn evaluations_of_victims(state: &State, victims: &BTreeSet<NamespacedKey>, random: &RandomSource) -> Vec<Evaluation> {
-    let jobs = victims.iter().filter_map(|key| state.job(&key.namespace, &key.id));
-    jobs.map(|job| evaluation::for_job(job, Trigger::Preemption, EvaluationId::from_random(random.id()))).collect()
+fn new_preemption_evaluations(
+    state: &State,
+    preempted_jobs: &BTreeSet<NamespacedKey>,
+    random: &RandomSource,
+) -> Vec<Evaluation> {
+    let jobs = preempted_jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id));
+    jobs.map(|job| evaluation::new_for_job(job, Trigger::Preemption, EvaluationId::from_random(random.id()))).collect()
 }
 
 #[cfg(test)]
@@ -166,13 +170,13 @@ mod tests {
         let first = PlacementBatch { placements, ..PlacementBatch::default() };
         let (job_id, placements) = ("web".into(), vec![first, second]);
         let mut plan = Plan { job_id, placements, stops, preemptions, ..Plan::default() };
-        let rest = split_off_excess(&mut plan).unwrap();
+        let rest = split_at_entry_limit(&mut plan).unwrap();
         let counts = |plan: &Plan| {
             let placed: usize = plan.placements.iter().map(|batch| batch.placements.len()).sum();
             [placed, plan.preemptions.len(), plan.stops.len()]
         };
         assert_eq!(counts(&plan), [PlanWriter::MAX_WEIGHT, PlanWriter::MAX_WEIGHT, PlanWriter::MAX_WEIGHT + 1]);
         assert_eq!((counts(&rest), &*rest.job_id), ([10, 10, 9], "web"));
-        assert_eq!(split_off_excess(&mut plan), None, "the remainder fits in one entry");
+        assert_eq!(split_at_entry_limit(&mut plan), None, "the remainder fits in one entry");
     }
 }

@@ -10,7 +10,7 @@ use nomadd_raft::{Server, ServerId};
 
 /// The Autopilot configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct AutopilotSettings {
     /// Whether dead servers are removed.
     pub cleanup_dead_servers: bool,
     /// The longest time without contact for which a server counts as healthy.
@@ -23,7 +23,7 @@ pub struct Settings {
     pub server_stabilization_time: Duration,
 }
 
-impl From<&AutopilotConfiguration> for Settings {
+impl From<&AutopilotConfiguration> for AutopilotSettings {
     fn from(config: &AutopilotConfiguration) -> Self {
         let AutopilotConfiguration {
             cleanup_dead_servers,
@@ -38,9 +38,9 @@ impl From<&AutopilotConfiguration> for Settings {
     }
 }
 
-impl From<Settings> for AutopilotConfiguration {
-    fn from(settings: Settings) -> Self {
-        let Settings {
+impl From<AutopilotSettings> for AutopilotConfiguration {
+    fn from(settings: AutopilotSettings) -> Self {
+        let AutopilotSettings {
             cleanup_dead_servers,
             last_contact_threshold,
             max_trailing_logs,
@@ -58,7 +58,7 @@ impl From<Settings> for AutopilotConfiguration {
     }
 }
 
-impl Default for Settings {
+impl Default for AutopilotSettings {
     fn default() -> Self {
         Self {
             cleanup_dead_servers: true,
@@ -120,7 +120,7 @@ pub enum Action {
     Remove(ServerId, &'static str),
 }
 
-/// The state that the leader keeps between two calls of `decide`.
+/// The state that the leader keeps between two calls of `decide_actions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthHistory {
     /// The time since which each server has been healthy.
@@ -130,7 +130,7 @@ pub struct HealthHistory {
 }
 
 /// Whether a server is alive and keeps up with the leader.
-pub fn is_healthy(status: &ServerStatus, settings: &Settings) -> bool {
+pub fn is_healthy(status: &ServerStatus, settings: &AutopilotSettings) -> bool {
     let Some(raft_member) = &status.raft_member else { return false };
     if matches!(status.gossip_status, Some(GossipStatus::Failed | GossipStatus::Left)) {
         return false;
@@ -149,9 +149,9 @@ const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Decides the next actions, with at most one change of voters. All times must come from the monotonic clock, because
 /// the wall clock of a host that has just booted may be stepped.
-pub fn decide(
+pub fn decide_actions(
     servers: &BTreeMap<ServerId, ServerStatus>,
-    settings: &Settings,
+    settings: &AutopilotSettings,
     history: &mut HealthHistory,
     now: Time,
 ) -> Vec<Action> {
@@ -193,7 +193,7 @@ fn track_since(
 
 fn decide_voter_change(
     servers: &BTreeMap<ServerId, ServerStatus>,
-    settings: &Settings,
+    settings: &AutopilotSettings,
     history: &HealthHistory,
     now: Time,
 ) -> Option<Action> {
@@ -273,7 +273,7 @@ mod tests {
         Time(seconds * 1_000_000_000)
     }
     fn decide_at(servers: &BTreeMap<ServerId, ServerStatus>, history: &mut HealthHistory, seconds: i64) -> Vec<Action> {
-        decide(servers, &Settings::default(), history, time_at(seconds))
+        decide_actions(servers, &AutopilotSettings::default(), history, time_at(seconds))
     }
     /// Sets a server's gossip status and its last contact.
     fn set_status(
@@ -324,8 +324,8 @@ mod tests {
         assert_eq!(decide_at(&servers, &mut history, 110), [], "gossip marks it failed, but it responds to the leader");
         set_status(&mut servers, 3, Some(GossipStatus::Failed), LONG_AGO);
         assert!(matches!(decide_at(&servers, &mut history, 110)[..], [Action::Remove(removed, _)] if removed == id(3)));
-        let high_min_quorum = Settings { min_quorum: 3, ..Settings::default() };
-        assert_eq!(decide(&servers, &high_min_quorum, &mut history, time_at(110)), []);
+        let high_min_quorum = AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() };
+        assert_eq!(decide_actions(&servers, &high_min_quorum, &mut history, time_at(110)), []);
         set_status(&mut servers, 2, Some(GossipStatus::Failed), JUST_NOW);
         assert_eq!(decide_at(&servers, &mut history, 200), [], "two of three are down: nothing is removed");
     }

@@ -34,7 +34,7 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// All blocked evaluations.
-    pub blocked: usize,
+    pub total: usize,
     /// Those that escaped the computed node class, so that any node change unblocks them.
     pub escaped: usize,
 }
@@ -150,7 +150,7 @@ impl BlockedEvaluations {
 
     /// Returns the counts of blocked evaluations.
     pub fn stats(&self) -> Stats {
-        Stats { blocked: self.evaluations.len(), escaped: self.escaped.len() }
+        Stats { total: self.evaluations.len(), escaped: self.escaped.len() }
     }
 
     fn remove_and_enqueue(&mut self, ids: &[EvaluationId]) -> Vec<Action> {
@@ -305,6 +305,6 @@ mod tests {
         blocked.untrack(&job_key(&conflict));
         blocked.block(Arc::clone(&conflict), now);
         assert_eq!(blocked.unblock_conflicts(now.plus(MIN_CONFLICT_BACKOFF)), [Action::Enqueue(conflict)]);
-        assert_eq!(blocked.stats().blocked, 1, "the evaluation that waits for capacity stays blocked");
+        assert_eq!(blocked.stats().total, 1, "the evaluation that waits for capacity stays blocked");
     }
 }

@@ -64,7 +64,7 @@ pub struct Delivery {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// An evaluation became ready: wake a worker.
-    Wake,
+    WakeWorker,
     /// These were superseded by a newer evaluation of their job: write them as cancelled.
     Cancel(Vec<EvaluationId>),
     /// The evaluation reached the delivery limit: mark it failed and create a follow-up.
@@ -225,7 +225,7 @@ impl Broker {
     }
 
     /// Pauses the nack timer while the worker waits for a commit.
-    pub fn pause(&mut self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
+    pub fn pause_nack_timer(&mut self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
         let tracked = self.tracked.get_mut(&id).ok_or(StaleDelivery)?;
         match tracked.stage {
             Stage::InFlight(current_token, deadline) if current_token == token => {
@@ -240,8 +240,8 @@ impl Broker {
     }
 
     /// Restarts the nack timer from the beginning.
-    pub fn resume(&mut self, id: EvaluationId, token: DeliveryToken, now: Now) -> Result<(), StaleDelivery> {
-        self.pause(id, token)?;
+    pub fn resume_nack_timer(&mut self, id: EvaluationId, token: DeliveryToken, now: Now) -> Result<(), StaleDelivery> {
+        self.pause_nack_timer(id, token)?;
         let deadline = now.monotonic.plus(self.limits.nack_timeout);
         if let Some(tracked) = self.tracked.get_mut(&id) {
             tracked.stage = Stage::InFlight(token, Some(deadline));
@@ -363,7 +363,7 @@ impl Broker {
                 slot.current = Some(id);
                 tracked.stage = Stage::Ready;
                 self.ready.insert(ready_key(&tracked.evaluation));
-                vec![Action::Wake]
+                vec![Action::WakeWorker]
             }
         }
     }

@@ -20,7 +20,9 @@ use nomadd_rpc::{Method, RpcError, ServerHelloRequest, ServerHelloResponse};
 use nomadd_runtime::TaskKind;
 use nomadd_state::CommandSet;
 
-use crate::autopilot::{Action, GossipStatus, HealthHistory, RaftMember, ServerStatus, Settings, decide};
+use crate::autopilot::{
+    Action, AutopilotSettings, GossipStatus, HealthHistory, RaftMember, ServerStatus, decide_actions,
+};
 use crate::peers::{ClusterMode, with_timeout};
 use crate::server::Server;
 
@@ -412,7 +414,7 @@ impl Cluster {
         let server = &self.0.server;
         let (settings, now) = (server.autopilot_settings(), server.monotonic_now());
         let statuses = self.server_statuses();
-        let actions = decide(&statuses, &settings, &mut self.health_history(), now);
+        let actions = decide_actions(&statuses, &settings, &mut self.health_history(), now);
         let mut failures = BTreeSet::new();
         for action in actions {
             let result = tokio::time::timeout(RPC_TIMEOUT, self.perform(action.clone())).await;
@@ -486,7 +488,7 @@ impl Cluster {
             }
             Action::Remove(id, reason) => {
                 let removed = raft.remove_server(id).await.map_err(|error| error.to_string());
-                server.update_single_server_flag();
+                server.update_cluster_mode();
                 removed?;
                 tracing::info!(%id, reason, "removed a server");
                 Ok(())
@@ -522,7 +524,7 @@ impl Cluster {
     }
 
     /// The Autopilot configuration in force.
-    pub fn settings(&self) -> Settings {
+    pub fn settings(&self) -> AutopilotSettings {
         self.0.server.autopilot_settings()
     }
     /// The wall clock time since which each server has been healthy.

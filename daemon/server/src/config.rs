@@ -8,10 +8,10 @@ use nomadd_model::{Duration, Redacted, SchedulerConfiguration, SharedStr};
 use nomadd_rpc::Dial;
 use serde_json::Value;
 
-use crate::autopilot::Settings;
+use crate::autopilot::AutopilotSettings;
 
 /// Validates a task's `config` block for a driver. The error is a message for the user.
-pub type DriverCheck = Arc<dyn Fn(&str, &Value) -> Result<(), String> + Send + Sync>;
+pub type DriverConfigCheck = Arc<dyn Fn(&str, &Value) -> Result<(), String> + Send + Sync>;
 
 /// The configuration of a server.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Config {
     /// `bootstrap_expect`: how many servers form a new cluster. With 0, this server waits for a leader to add it.
     pub bootstrap_expect: u32,
     /// The Autopilot configuration of a new cluster.
-    pub autopilot: Settings,
+    pub autopilot: AutopilotSettings,
     /// Opens connections to other servers; `None` for a server that has no peers.
     pub dialer: Option<Arc<dyn Dial>>,
     /// The directory for this server's unreplicated files, such as its keystore. It is created if missing.
@@ -61,7 +61,7 @@ pub struct Config {
     /// The scheduler configuration of a new cluster.
     pub scheduler: SchedulerConfiguration,
     /// Checks the configuration of tasks.
-    pub driver_check: DriverCheck,
+    pub driver_config_check: DriverConfigCheck,
     /// Access control.
     pub acl: AclConfig,
     /// Workload identity settings.
@@ -227,7 +227,7 @@ impl Config {
             rpc_address: "127.0.0.1:4647".into(),
             version: env!("CARGO_PKG_VERSION").into(),
             bootstrap_expect: 1,
-            autopilot: Settings::default(),
+            autopilot: AutopilotSettings::default(),
             dialer: None,
             directory,
             num_schedulers: std::thread::available_parallelism().map_or(1, usize::from),
@@ -242,7 +242,7 @@ impl Config {
             job_tracked_versions: 6,
             job_max_source_size: 1_000_000,
             scheduler: default_scheduler_configuration(),
-            driver_check: Arc::new(|_, _| Ok(())),
+            driver_config_check: Arc::new(|_, _| Ok(())),
             acl: AclConfig::default(),
             identity: IdentityConfig::default(),
         }

@@ -9,13 +9,13 @@ use nomadd_model::{
     AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DeploymentUpdateResponse,
     Evaluation, EvaluationId, SharedStr,
 };
-use nomadd_scheduler::reconcile::deployment::{running_description, text};
+use nomadd_scheduler::reconcile::deployment::{running_description, status_description};
 use nomadd_state::{Command, DeploymentAllocHealth, DeploymentPromote, DeploymentStatusSet, State};
 
 use self::auto_revert::Rollback;
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
-use crate::leader::evaluation_of_deployment;
+use crate::leader::new_evaluation_for_deployment;
 use crate::server::Server;
 
 /// Whether to pause or resume a deployment.
@@ -43,7 +43,7 @@ pub async fn set_paused(
         }
         PauseAction::Resume => {
             require_active(deployment, "resume")?;
-            let evaluation = evaluation_of_deployment(server, &state, deployment);
+            let evaluation = new_evaluation_for_deployment(server, &state, deployment);
             (DeploymentStatus::Running, running_description(deployment), evaluation)
         }
     };
@@ -59,9 +59,9 @@ pub async fn fail(
     let state = server.state();
     let deployment = find_deployment(&state, id)?;
     require_active(deployment, "fail")?;
-    let evaluation = evaluation_of_deployment(server, &state, deployment);
+    let evaluation = new_evaluation_for_deployment(server, &state, deployment);
     let reverts = deployment.task_groups.values().any(|group| group.auto_revert);
-    let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::Disabled };
+    let rollback = if reverts { Rollback::for_deployment(&state, deployment) } else { Rollback::Disabled };
     set_status(server, id, DeploymentStatus::Failed, "Deployment marked as failed", evaluation, rollback).await
 }
 
@@ -79,7 +79,7 @@ pub async fn promote(
     if groups.as_ref().is_some_and(Vec::is_empty) {
         return Err(EndpointError::server_error("no canaries to promote: set All, or name the task groups in Groups"));
     }
-    let evaluation = evaluation_of_deployment(server, &state, deployment);
+    let evaluation = new_evaluation_for_deployment(server, &state, deployment);
     let eval_id = eval_id_or_none(evaluation.as_ref());
     let command = DeploymentPromote { id, groups: groups.unwrap_or_default(), evaluation };
     let index = server.commit(Command::DeploymentPromote(command)).await?.index;
@@ -102,7 +102,7 @@ pub async fn unblock(
             deployment.status
         )));
     }
-    set_status(server, id, DeploymentStatus::Successful, text::SUCCESSFUL, None, Rollback::Disabled).await
+    set_status(server, id, DeploymentStatus::Successful, status_description::SUCCESSFUL, None, Rollback::Disabled).await
 }
 
 /// Sets the health of allocations manually. One unhealthy allocation fails the deployment.
@@ -135,11 +135,14 @@ pub async fn set_health(
             return Err(EndpointError::server_error(text));
         }
     }
-    let evaluation = evaluation_of_deployment(server, &state, deployment);
+    let evaluation = new_evaluation_for_deployment(server, &state, deployment);
     let eval_id = eval_id_or_none(evaluation.as_ref());
     let mut groups = unhealthy.iter().filter_map(|id| deployment.task_groups.get(&state.allocation(*id)?.task_group));
-    let rollback =
-        if groups.any(|group| group.auto_revert) { Rollback::plan(&state, deployment) } else { Rollback::Disabled };
+    let rollback = if groups.any(|group| group.auto_revert) {
+        Rollback::for_deployment(&state, deployment)
+    } else {
+        Rollback::Disabled
+    };
     let update = (!unhealthy.is_empty()).then(|| DeploymentStatusUpdate {
         deployment_id: id,
         status: DeploymentStatus::Failed,

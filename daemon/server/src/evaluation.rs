@@ -7,10 +7,10 @@ use nomadd_model::{
 };
 use nomadd_runtime::RandomSource;
 use nomadd_scheduler::feasible::is_in_pool_and_datacenters;
-use nomadd_state::{NamespacedKey, State, is_parent, job_is_finished};
+use nomadd_state::{NamespacedKey, State, is_parent_job, job_is_finished};
 
 /// A new evaluation of a job. Indexes and times are set when it is applied.
-pub fn for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
+pub fn new_for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
     Evaluation {
         id,
         namespace: job.namespace.clone(),
@@ -26,9 +26,9 @@ pub fn for_job(job: &Job, trigger: Trigger, id: EvaluationId) -> Evaluation {
 
 /// A new evaluation for a job key. The job may have been purged, in which case the scheduler stops its remaining
 /// allocations.
-pub fn for_job_key(state: &State, key: &NamespacedKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
+pub fn new_for_job_key(state: &State, key: &NamespacedKey, trigger: Trigger, id: EvaluationId) -> Evaluation {
     match state.job(&key.namespace, &key.id) {
-        Some(job) => for_job(job, trigger, id),
+        Some(job) => new_for_job(job, trigger, id),
         None => Evaluation {
             id,
             namespace: key.namespace.clone(),
@@ -48,13 +48,13 @@ pub fn new_id(random: &RandomSource) -> EvaluationId {
 
 /// Evaluations for all jobs affected by a node change: those with allocations on it, and the system jobs of its
 /// datacenter and pool.
-pub fn for_node(state: &State, node: &Node, random: &RandomSource) -> Vec<Evaluation> {
+pub fn new_for_node(state: &State, node: &Node, random: &RandomSource) -> Vec<Evaluation> {
     let mut evaluations = Vec::new();
     let mut seen = BTreeSet::new();
     let new_evaluation = |key: &NamespacedKey| Evaluation {
         node_id: node.id,
         node_modify_index: node.modify_index,
-        ..for_job_key(state, key, Trigger::NodeUpdate, new_id(random))
+        ..new_for_job_key(state, key, Trigger::NodeUpdate, new_id(random))
     };
     for allocation in state.allocations_by_node(node.id).filter(|allocation| !allocation.client_status.is_terminal()) {
         let key = NamespacedKey::new(&allocation.namespace, &allocation.job_id);
@@ -75,11 +75,11 @@ pub fn for_node(state: &State, node: &Node, random: &RandomSource) -> Vec<Evalua
 /// Whether a job is placed on nodes that join later. A finished child of a sysbatch job is a past run, which such nodes
 /// do not repeat.
 fn runs_on_new_nodes(job: &Job) -> bool {
-    job.kind.is_system() && !job.stop && !is_parent(job) && (job.parent_id.is_empty() || !job_is_finished(job))
+    job.kind.is_system() && !job.stop && !is_parent_job(job) && (job.parent_id.is_empty() || !job_is_finished(job))
 }
 
 /// Evaluations for jobs that have allocations on down nodes and no pending evaluation that can run at once.
-pub fn for_down_nodes(state: &State, random: &RandomSource) -> Vec<Evaluation> {
+pub fn new_for_down_nodes(state: &State, random: &RandomSource) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
     let allocations = down.flat_map(|node| state.allocations_by_node(node.id));
     let live = allocations.filter(|allocation| !allocation.client_status.is_terminal());
@@ -91,7 +91,7 @@ pub fn for_down_nodes(state: &State, random: &RandomSource) -> Vec<Evaluation> {
             evaluation.status == EvaluationStatus::Pending && evaluation.wait_until == Time::default()
         })
     });
-    keys.iter().map(|key| for_job_key(state, key, Trigger::NodeUpdate, new_id(random))).collect()
+    keys.iter().map(|key| new_for_job_key(state, key, Trigger::NodeUpdate, new_id(random))).collect()
 }
 
 /// The delayed replacement of an evaluation that reached the delivery limit.
@@ -135,7 +135,7 @@ mod tests {
         }
         let (datacenter, node_pool) = ("a".repeat(60).into(), "default".into());
         let node = Node { datacenter, node_pool, ..Node::default() };
-        let evaluations = for_node(&state, &node, &RandomSource::from_seed(1));
+        let evaluations = new_for_node(&state, &node, &RandomSource::from_seed(1));
         assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["agent"]);
     }
 

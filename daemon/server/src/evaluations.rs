@@ -8,7 +8,7 @@ use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// The maximum number of evaluations deleted in one Raft log entry.
-const MAX_DELETES_PER_ENTRY: usize = 2048;
+const MAX_DELETES_PER_COMMAND: usize = 2048;
 
 /// Deletes evaluations. Their allocations must be terminal, and the broker must be paused.
 pub async fn delete(
@@ -29,7 +29,7 @@ pub async fn delete(
         }
     }
     let mut index = state.index();
-    for chunk in ids.chunks(MAX_DELETES_PER_ENTRY) {
+    for chunk in ids.chunks(MAX_DELETES_PER_COMMAND) {
         let command = EvaluationDelete { evaluations: chunk.to_vec(), ..EvaluationDelete::default() };
         index = server.commit(Command::EvaluationDelete(command)).await?.index;
         server.eval_queue().forget(chunk);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nomadd_raft::AppliedEntry;
-use nomadd_state::{Event, Payload, Topic};
+use nomadd_state::{Event, EventPayload, Topic};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::{broadcast, watch};
@@ -38,25 +38,29 @@ struct EventBatch {
 /// full of purged jobs or long task histories would outweigh the rest of a small server.
 fn estimated_size_bytes(event: &Event) -> usize {
     match &event.payload {
-        Some(Payload::Job(job)) => {
+        Some(EventPayload::Job(job)) => {
             let tasks: usize = job.task_groups.iter().map(|group| group.tasks.len()).sum();
             4096 * (1 + tasks)
         }
-        Some(Payload::Node(_)) => 8192,
-        Some(Payload::Deployment(_)) => 2048,
-        Some(Payload::Allocation(allocation)) => {
+        Some(EventPayload::Node(_)) => 8192,
+        Some(EventPayload::Deployment(_)) => 2048,
+        Some(EventPayload::Allocation(allocation)) => {
             let task_events = allocation.task_states.values().flat_map(|state| &state.events);
             1024 + task_events.map(|event| 32 + 160 * event.details().count()).sum::<usize>()
         }
-        Some(Payload::Evaluation(_) | Payload::NodePool(_) | Payload::Service(_) | Payload::Variable { .. }) | None => {
-            1024
-        }
-        Some(Payload::CsiVolume(_) | Payload::HostVolume(_) | Payload::Acl(_)) => 2048,
+        Some(
+            EventPayload::Evaluation(_)
+            | EventPayload::NodePool(_)
+            | EventPayload::Service(_)
+            | EventPayload::Variable { .. },
+        )
+        | None => 1024,
+        Some(EventPayload::CsiVolume(_) | EventPayload::HostVolume(_) | EventPayload::Acl(_)) => 2048,
     }
 }
 
 #[derive(Debug, Default)]
-struct Buffer {
+struct BufferedBatches {
     batches: VecDeque<Arc<EventBatch>>,
     /// The sequence number of the first buffered batch.
     first_sequence: u64,
@@ -66,13 +70,13 @@ struct Buffer {
 
 /// The event buffer of this server. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Events {
-    buffer: Arc<Mutex<Buffer>>,
+pub struct EventBuffer {
+    buffer: Arc<Mutex<BufferedBatches>>,
     /// The sequence number of the next batch.
     next_sequence: Arc<watch::Sender<u64>>,
 }
 
-impl Default for Events {
+impl Default for EventBuffer {
     fn default() -> Self {
         Self { buffer: Arc::default(), next_sequence: Arc::new(watch::Sender::new(0)) }
     }
@@ -87,7 +91,7 @@ struct TopicFilter {
 
 /// The events that a subscriber requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Filter {
+pub struct EventFilter {
     topic_filters: Vec<TopicFilter>,
     namespace: Option<String>,
 }
@@ -112,14 +116,14 @@ pub enum SubscriptionError {
 /// A subscriber's position in the buffer, with its filter.
 #[derive(Debug)]
 pub struct Subscription {
-    events: Events,
-    filter: Filter,
+    events: EventBuffer,
+    filter: EventFilter,
     next_sequence: u64,
     index: u64,
     sequence_watch: watch::Receiver<u64>,
 }
 
-impl Filter {
+impl EventFilter {
     /// Builds a filter from `TOPIC` and `TOPIC:KEY` strings and a namespace. `*` matches all, and so does an empty
     /// list.
     pub fn new<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> Self {
@@ -178,25 +182,25 @@ fn to_json(index: u64, event: &Event) -> serde_json::Result<String> {
         payload.insert("Deleted".into(), true.into());
     }
     let (name, json) = match &event.payload {
-        Some(Payload::Job(job)) => ("Job", serde_json::to_value(job)?),
-        Some(Payload::Node(node)) => {
+        Some(EventPayload::Job(job)) => ("Job", serde_json::to_value(job)?),
+        Some(EventPayload::Node(node)) => {
             let mut value = serde_json::to_value(node)?;
             // Nomad has the key and leaves it empty.
             value["SecretID"] = "".into();
             ("Node", value)
         }
-        Some(Payload::NodePool(pool)) => ("NodePool", serde_json::to_value(pool)?),
-        Some(Payload::Allocation(allocation)) => ("Allocation", serde_json::to_value(allocation)?),
-        Some(Payload::Evaluation(evaluation)) => ("Evaluation", serde_json::to_value(evaluation)?),
-        Some(Payload::Deployment(deployment)) => ("Deployment", serde_json::to_value(deployment)?),
-        Some(Payload::Service(instance)) => ("Service", serde_json::to_value(instance.to_registration())?),
-        Some(Payload::Variable { meta, deleted }) => {
+        Some(EventPayload::NodePool(pool)) => ("NodePool", serde_json::to_value(pool)?),
+        Some(EventPayload::Allocation(allocation)) => ("Allocation", serde_json::to_value(allocation)?),
+        Some(EventPayload::Evaluation(evaluation)) => ("Evaluation", serde_json::to_value(evaluation)?),
+        Some(EventPayload::Deployment(deployment)) => ("Deployment", serde_json::to_value(deployment)?),
+        Some(EventPayload::Service(instance)) => ("Service", serde_json::to_value(instance.to_registration())?),
+        Some(EventPayload::Variable { meta, deleted }) => {
             payload.insert("Deleted".into(), (*deleted).into());
             ("Metadata", serde_json::to_value(meta)?)
         }
-        Some(Payload::CsiVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
-        Some(Payload::HostVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
-        Some(Payload::Acl(object)) => (object.payload_key(), serde_json::to_value(object)?),
+        Some(EventPayload::CsiVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
+        Some(EventPayload::HostVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
+        Some(EventPayload::Acl(object)) => (object.payload_key(), serde_json::to_value(object)?),
         None => ("Deleted", true.into()),
     };
     payload.insert(name.into(), json);
@@ -233,7 +237,7 @@ impl EventBatch {
     }
 
     /// The line for a subscriber, without a newline; `None` if no event matches.
-    fn to_line(&self, filter: &Filter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
+    fn to_line(&self, filter: &EventFilter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
         let mut line = String::new();
         for (position, _) in
             self.events.iter().enumerate().filter(|(_, event)| filter.matches(event) && is_visible(event))
@@ -249,8 +253,8 @@ impl EventBatch {
     }
 }
 
-impl Events {
-    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+impl EventBuffer {
+    fn buffer(&self) -> MutexGuard<'_, BufferedBatches> {
         self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -303,7 +307,7 @@ impl Events {
     }
 
     /// Subscribes from an index. As in Nomad, 0 or an index older than the buffer starts at the oldest buffered event.
-    pub fn subscribe(&self, filter: Filter, from: u64) -> Subscription {
+    pub fn subscribe(&self, filter: EventFilter, from: u64) -> Subscription {
         let sequence_watch = self.next_sequence.subscribe();
         let buffer = self.buffer();
         let offset = buffer.batches.partition_point(|batch| batch.index < from) as u64;

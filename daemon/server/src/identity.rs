@@ -24,7 +24,7 @@ pub async fn jwks(server: &Server) -> EndpointResult<Value> {
 }
 
 /// The OIDC discovery document.
-pub fn discovery(server: &Server) -> EndpointResult<Value> {
+pub fn oidc_discovery_document(server: &Server) -> EndpointResult<Value> {
     let issuer = &server.config().identity.oidc_issuer;
     if issuer.is_empty() {
         return Err(EndpointError::not_found("OIDC Discovery endpoint disabled: set server.oidc_issuer"));

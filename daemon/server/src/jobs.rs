@@ -107,7 +107,7 @@ pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) 
     };
     Ok(JobValidateResponse {
         driver_config_validated: true,
-        error: nomadd_admission::error_text(&errors),
+        error: nomadd_admission::format_errors(&errors),
         validation_errors: errors,
         warnings: nomadd_admission::warning_text(&warnings),
     })
@@ -177,7 +177,7 @@ pub async fn evaluate(
     if job.parameterized_job.is_some() && !job.dispatched {
         return Err(EndpointError::server_error("can't evaluate parameterized job"));
     }
-    let evaluation = evaluation::for_job(job, Trigger::JobRegister, evaluation::new_id(&server.runtime().random));
+    let evaluation = evaluation::new_for_job(job, Trigger::JobRegister, evaluation::new_id(&server.runtime().random));
     let eval_id = evaluation.id;
     let force = DesiredTransition { force_reschedule: Some(true), ..DesiredTransition::default() };
     let transitions: Vec<_> = if options.force_reschedule {
@@ -267,7 +267,7 @@ pub async fn untag_version(
 
 /// Explains why a job is not placed or not running. Each problem has a `Group`, a `Summary`, `Reasons` and
 /// `Suggestions`.
-pub fn why(state: &State, job: &Job) -> Vec<serde_json::Value> {
+pub fn explain(state: &State, job: &Job) -> Vec<serde_json::Value> {
     let explanations = nomadd_scheduler::why(state, job).into_iter();
     explanations
         .map(|nomadd_scheduler::Explanation { group, summary, reasons, suggestions }| {
@@ -306,10 +306,10 @@ fn job_modify_index(response: &Response, index: u64) -> u64 {
 
 /// The evaluation for a registration or a stop. A periodic or parameterized job has none.
 fn new_evaluation(server: &Server, job: &Job, trigger: Trigger, priority: i64) -> Option<nomadd_model::Evaluation> {
-    if nomadd_state::is_parent(job) {
+    if nomadd_state::is_parent_job(job) {
         return None;
     }
-    let mut eval = evaluation::for_job(job, trigger, evaluation::new_id(&server.runtime().random));
+    let mut eval = evaluation::new_for_job(job, trigger, evaluation::new_id(&server.runtime().random));
     if priority > 0 {
         eval.priority = priority;
     }

@@ -29,7 +29,7 @@ use crate::server::Server;
 pub(crate) use cipher::{EncryptionContext, decrypt, decrypt_bytes, encrypt, encrypt_bytes};
 pub use keystore::{Keystore, KeystoreError};
 pub use manage::{Rotation, delete, export, import, rotate};
-pub(crate) use restore::{SavedKeys, reapply_saved_keys};
+pub(crate) use restore::{KeysBeforeRestore, reapply_saved_keys};
 
 /// The algorithm in the metadata of new keys, as Nomad names it.
 const ALGORITHM: &str = "aes256-gcm";
@@ -139,7 +139,7 @@ pub(crate) async fn ensure_active_key(server: &Server) -> EndpointResult<()> {
     if active_key(&state).is_some_and(|key| unwrap_key(server.keystore(), key).is_ok()) {
         return Ok(());
     }
-    let key = generate(server)?;
+    let key = generate_root_key(server)?;
     tracing::info!(key = %key.meta.key_id, "generated a root key");
     server.commit(Command::RootKeyUpsert(RootKeyUpsert { key })).await.map(|_| ())
 }
@@ -154,7 +154,7 @@ fn active_key(state: &State) -> Option<&RootKey> {
     state.root_keys().find(|key| key.meta.state == ACTIVE).map(AsRef::as_ref)
 }
 
-fn generate(server: &Server) -> EndpointResult<RootKey> {
+fn generate_root_key(server: &Server) -> EndpointResult<RootKey> {
     let random_error =
         |step: &str| EndpointError::server_error(format!("the system's random source failed while {step}"));
     let random = SystemRandom::new();

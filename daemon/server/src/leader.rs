@@ -17,9 +17,9 @@ use nomadd_model::{Duration, Time};
 
 use crate::server::Server;
 
-pub(crate) use deployments::new_evaluation as evaluation_of_deployment;
+pub(crate) use deployments::new_evaluation as new_evaluation_for_deployment;
 pub(crate) use enqueue::unblock_all;
-pub(crate) use gc::{AgePolicy, collect};
+pub(crate) use gc::{AgePolicy, collect_all_garbage};
 pub(crate) use lifecycle::{follow_leadership, rebuild_after_restore};
 
 /// The longest sleep while a wall clock deadline is pending, because that clock may jump in either direction.

@@ -55,5 +55,5 @@ pub use config::Config;
 pub use error::{EndpointError, EndpointResult};
 pub use rpc_service::{RpcService, ServeHttp};
 pub use server::{Server, StartError};
-pub use streams::Streams;
+pub use streams::ControlStreams;
 pub use worker::pool::WorkerConfig;

@@ -5,7 +5,7 @@ pub(crate) mod witnesses;
 
 use std::collections::BTreeMap;
 
-use nomadd_gossip::hosts::ADDRESS_TAG;
+use nomadd_gossip::hosts::HOST_POOL_ADDRESS_TAG;
 use nomadd_gossip::{Gossip, GossipKey, KeyringError, KeyringReport, Member, Prune};
 use nomadd_model::AgentMember;
 
@@ -50,7 +50,7 @@ pub fn list(server: &Server) -> Option<Vec<AgentMember>> {
 }
 
 fn to_api(member: &Member) -> AgentMember {
-    let tags = member.tags.iter().filter(|(key, _)| ***key != *ADDRESS_TAG);
+    let tags = member.tags.iter().filter(|(key, _)| ***key != *HOST_POOL_ADDRESS_TAG);
     AgentMember {
         name: member.name.to_string(),
         addr: member.address.ip().to_string(),
@@ -130,7 +130,7 @@ fn response_from_report(report: Result<KeyringReport, KeyringError>) -> Endpoint
     Ok(KeyringResponse {
         messages: report.errors.into_iter().map(|(name, text)| (name.to_string(), text)).collect(),
         keys: encode(report.keys),
-        primary_keys: encode(report.primary),
-        server_count: report.nodes,
+        primary_keys: encode(report.primary_keys),
+        server_count: report.member_count,
     })
 }

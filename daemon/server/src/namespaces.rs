@@ -22,7 +22,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace
     for namespace in &namespaces {
         let problems = validate(namespace);
         if !problems.is_empty() {
-            let text = nomadd_admission::error_text(&problems);
+            let text = nomadd_admission::format_errors(&problems);
             return Err(EndpointError::server_error(format!("Invalid namespace {:?}: {text}", namespace.name)));
         }
     }
@@ -53,7 +53,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) ->
         }
     }
     if !problems.is_empty() {
-        return Err(EndpointError::server_error(nomadd_admission::error_text(&problems)));
+        return Err(EndpointError::server_error(nomadd_admission::format_errors(&problems)));
     }
     Ok(server.commit(Command::NamespaceDelete(NamespaceDelete { names })).await?.index)
 }

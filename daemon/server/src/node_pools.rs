@@ -20,7 +20,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>)
     for pool in &mut pools {
         let problems = validate(pool);
         if !problems.is_empty() {
-            let text = nomadd_admission::error_text(&problems);
+            let text = nomadd_admission::format_errors(&problems);
             return Err(EndpointError::bad_request(format!("invalid node pool {:?}: {text}", pool.name)));
         }
         if is_built_in(&pool.name) {
@@ -54,7 +54,7 @@ pub async fn delete(server: &Server, _caller: &Caller, names: Vec<SharedStr>) ->
         }
     }
     if !problems.is_empty() {
-        return Err(EndpointError::server_error(nomadd_admission::error_text(&problems)));
+        return Err(EndpointError::server_error(nomadd_admission::format_errors(&problems)));
     }
     for name in &names {
         if is_built_in(name) {

@@ -72,7 +72,7 @@ pub async fn set_eligibility(
 pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = find_node(&state, id)?;
-    let evaluations = evaluation::for_node(&state, node, &server.runtime().random);
+    let evaluations = evaluation::new_for_node(&state, node, &server.runtime().random);
     let eval_ids = evaluation_ids(&evaluations);
     let node_modify_index = node.modify_index;
     if evaluations.is_empty() {
@@ -122,7 +122,7 @@ pub(crate) async fn commit_node_change(
     build_command: impl FnOnce(Vec<Evaluation>) -> Command,
 ) -> EndpointResult<(u64, Vec<EvaluationId>)> {
     let build_evaluations = || match affected_node {
-        Some(node) => evaluation::for_node(&server.state(), node, &server.runtime().random),
+        Some(node) => evaluation::new_for_node(&server.state(), node, &server.runtime().random),
         None => Vec::new(),
     };
     let evaluations = build_evaluations();
@@ -132,7 +132,7 @@ pub(crate) async fn commit_node_change(
     let mut additional = build_evaluations();
     additional.retain(|evaluation| !evaluated_jobs.contains(&job_key(evaluation)));
     if !additional.is_empty() {
-        server.evaluations().write(additional).await?;
+        server.evaluation_write_queue().write(additional).await?;
     }
     Ok((index, ids))
 }

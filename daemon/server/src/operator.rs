@@ -123,7 +123,7 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, peer: PeerRef<'_>) -
         ));
     }
     server.raft().remove_server(member.id).await.map_err(|error| EndpointError::server_error(error.to_string()))?;
-    server.update_single_server_flag();
+    server.update_cluster_mode();
     Ok(())
 }
 
@@ -180,7 +180,7 @@ pub struct ServerHealth {
 }
 
 /// The health of each server, as the leader sees it.
-pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHealth>> {
+pub fn autopilot_health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHealth>> {
     let index = server.state().index();
     let Some(cluster) = server.cluster() else {
         let members = server.raft().configuration().members.into_iter();
@@ -262,7 +262,7 @@ pub async fn restore_snapshot_with(
 
 async fn restore(server: Server, reader: impl Read + Send + 'static, missing_keys: MissingKeys) -> EndpointResult<u64> {
     server.await_command_set(server.raft().command_set()).await;
-    let keys = keyring::SavedKeys::capture(&server);
+    let keys = keyring::KeysBeforeRestore::capture(&server);
     let check = |restored: &State| match missing_keys {
         MissingKeys::Reject => keys.check_restore(&server, restored),
         MissingKeys::Force => Ok(()),

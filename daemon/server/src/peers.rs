@@ -18,7 +18,7 @@ use nomadd_rpc::{
 use nomadd_runtime::TaskKind;
 use tokio::sync::oneshot;
 
-use crate::autopilot::Settings;
+use crate::autopilot::AutopilotSettings;
 use crate::cluster::Cluster;
 use crate::members::witnesses::Witnesses;
 use crate::server::Server;
@@ -157,7 +157,7 @@ impl Server {
         self.peers().is_single_server.store(mode == ClusterMode::SingleServer, Ordering::Release);
     }
     /// Sets the cluster mode from the Raft configuration.
-    pub(crate) fn update_single_server_flag(&self) {
+    pub(crate) fn update_cluster_mode(&self) {
         self.set_cluster_mode(if self.peer_servers().is_empty() {
             ClusterMode::SingleServer
         } else {
@@ -166,7 +166,7 @@ impl Server {
     }
 
     /// Waits until everything that was acknowledged before the call is applied here.
-    pub async fn catch_up(&self) -> Result<(), RpcError> {
+    pub async fn wait_for_read_index(&self) -> Result<(), RpcError> {
         let (sender, receiver) = oneshot::channel();
         let starts_request = {
             let mut reads = self.peers().pending_reads.lock().unwrap_or_else(PoisonError::into_inner);
@@ -227,8 +227,8 @@ impl Server {
     }
 
     /// The Autopilot configuration in force.
-    pub fn autopilot_settings(&self) -> Settings {
-        self.state().autopilot_configuration().map_or(self.config().autopilot, Settings::from)
+    pub fn autopilot_settings(&self) -> AutopilotSettings {
+        self.state().autopilot_configuration().map_or(self.config().autopilot, AutopilotSettings::from)
     }
 
     /// Finds the other server that has a node's control stream (its long-lived RPC stream), if any.
@@ -288,7 +288,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_bootstrap_promise_is_unaffected_by_clock_changes() {
-        let (_directory, server) = testing::open_server(|log, _| log.bootstrap = Bootstrap::Wait).await;
+        let (_directory, server) = testing::open_server(|raft_config, _| raft_config.bootstrap = Bootstrap::Wait).await;
         let (first, second, clock) = (NodeId([1; 16]), NodeId([2; 16]), &server.runtime().clock);
         assert!(server.promise_bootstrap(first));
         clock.set(clock.now().plus(SignedDuration::from_secs(3600)));

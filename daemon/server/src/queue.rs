@@ -42,7 +42,7 @@ pub struct Stats {
 #[derive(Debug)]
 struct Inner {
     is_leader: bool,
-    paused: bool,
+    is_broker_paused: bool,
     broker: Broker,
     blocked: BlockedEvaluations,
     outbox: Vec<OutboxEntry>,
@@ -57,9 +57,9 @@ struct Inner {
 pub struct Queue {
     clock: Clock,
     inner: Mutex<Inner>,
-    ready: Notify,
+    worker_wake: Notify,
     /// Wakes all workers that run only some schedulers: a single one might not be able to take the evaluation.
-    ready_filtered: Notify,
+    filtered_worker_wake: Notify,
     outbox_wake: Notify,
     timer_wake: Notify,
 }
@@ -69,7 +69,7 @@ impl Queue {
     pub fn new(limits: Limits, clock: Clock) -> Self {
         let inner = Inner {
             is_leader: false,
-            paused: false,
+            is_broker_paused: false,
             broker: Broker::new(limits),
             blocked: BlockedEvaluations::default(),
             outbox: Vec::new(),
@@ -79,8 +79,8 @@ impl Queue {
         Self {
             clock,
             inner: Mutex::new(inner),
-            ready: Notify::new(),
-            ready_filtered: Notify::new(),
+            worker_wake: Notify::new(),
+            filtered_worker_wake: Notify::new(),
             outbox_wake: Notify::new(),
             timer_wake: Notify::new(),
         }
@@ -97,7 +97,7 @@ impl Queue {
     ) {
         let mut inner = self.lock();
         inner.is_leader = true;
-        inner.paused = broker_state == BrokerState::Paused;
+        inner.is_broker_paused = broker_state == BrokerState::Paused;
         inner.broker.reset();
         inner.blocked = BlockedEvaluations::default();
         inner.outbox.clear();
@@ -127,11 +127,11 @@ impl Queue {
     /// Pauses or resumes delivery. Evaluations in flight are not affected.
     pub fn set_broker_state(&self, broker_state: BrokerState) {
         let mut inner = self.lock();
-        inner.paused = broker_state == BrokerState::Paused;
+        inner.is_broker_paused = broker_state == BrokerState::Paused;
         if broker_state == BrokerState::Running {
-            self.ready.notify_waiters();
-            self.ready.notify_one();
-            self.ready_filtered.notify_waiters();
+            self.worker_wake.notify_waiters();
+            self.worker_wake.notify_one();
+            self.filtered_worker_wake.notify_waiters();
         }
     }
 
@@ -173,13 +173,14 @@ impl Queue {
     /// Waits for the next evaluation of one of these scheduler types; of any type if `kinds` is empty.
     pub async fn dequeue_matching(&self, kinds: &[SharedStr]) -> Delivery {
         loop {
-            let ready = if kinds.is_empty() { self.ready.notified() } else { self.ready_filtered.notified() };
+            let ready =
+                if kinds.is_empty() { self.worker_wake.notified() } else { self.filtered_worker_wake.notified() };
             tokio::pin!(ready);
             ready.as_mut().enable();
             {
                 let mut inner = self.lock();
                 if inner.is_leader
-                    && !inner.paused
+                    && !inner.is_broker_paused
                     && let Some(delivery) = inner.broker.dequeue_matching(kinds, self.now())
                 {
                     self.reschedule_timer(&inner);
@@ -226,19 +227,19 @@ impl Queue {
     }
 
     /// Pauses the nack timer while the worker waits for a commit.
-    pub fn pause(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
-        self.lock().broker.pause(id, token)
+    pub fn pause_nack_timer(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
+        self.lock().broker.pause_nack_timer(id, token)
     }
 
     /// Pauses the nack timer until the guard is dropped, which also covers a cancelled call.
     pub fn pause_guard(&self, id: EvaluationId, token: DeliveryToken) -> Result<PauseGuard<'_>, StaleDelivery> {
-        self.pause(id, token)?;
+        self.pause_nack_timer(id, token)?;
         Ok(PauseGuard { queue: self, id, token, resumed: false })
     }
 
     /// Restarts the nack timer.
-    pub fn resume(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
-        self.lock().broker.resume(id, token, self.now())
+    pub fn resume_nack_timer(&self, id: EvaluationId, token: DeliveryToken) -> Result<(), StaleDelivery> {
+        self.lock().broker.resume_nack_timer(id, token, self.now())
     }
 
     /// Waits for outbox entries and takes them.
@@ -334,9 +335,9 @@ impl Queue {
     fn apply_broker_actions(&self, inner: &mut Inner, actions: Vec<broker::Action>) {
         for action in actions {
             match action {
-                broker::Action::Wake => {
-                    self.ready.notify_one();
-                    self.ready_filtered.notify_waiters();
+                broker::Action::WakeWorker => {
+                    self.worker_wake.notify_one();
+                    self.filtered_worker_wake.notify_waiters();
                 }
                 broker::Action::Cancel(ids) => self.push_outbox(inner, ids.into_iter().map(OutboxEntry::Superseded)),
                 broker::Action::Fail(evaluation) => {
@@ -395,7 +396,7 @@ impl PauseGuard<'_> {
     /// Restarts the nack timer. Fails if the evaluation has been redelivered.
     pub fn resume(mut self) -> Result<(), StaleDelivery> {
         self.resumed = true;
-        self.queue.resume(self.id, self.token)
+        self.queue.resume_nack_timer(self.id, self.token)
     }
 }
 
@@ -403,7 +404,7 @@ impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         if !self.resumed {
             // A stale delivery has already been redelivered.
-            let _ = self.queue.resume(self.id, self.token);
+            let _ = self.queue.resume_nack_timer(self.id, self.token);
         }
     }
 }

@@ -8,7 +8,7 @@ use nomadd_rpc::{
     KeyringWrapRequest, Method, PlanSubmitRequest, RpcError, decode, encode,
 };
 
-use crate::applier::Submission;
+use crate::applier::PlanSubmission;
 use crate::broker::{DeliveryToken, StaleDelivery};
 use crate::error::EndpointError;
 use crate::keyring;
@@ -79,7 +79,7 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
             let token = token(wire_token)?;
             // Pause the nack timer during the commit, but only for as long as the worker waits for it.
             let pause_guard = server.eval_queue().pause_guard(id, token).map_err(stale_delivery_error)?;
-            let written = server.plans().write(Submission { plan, evaluations }).await;
+            let written = server.plan_queue().write(PlanSubmission { plan, evaluations }).await;
             pause_guard.resume().map_err(stale_delivery_error)?;
             Ok(encode(&written.map_err(to_rpc_error)?)?)
         }
@@ -96,7 +96,7 @@ pub(crate) async fn handle_scheduling(server: &Server, method: Method, request: 
             if reblock_if_unchanged(server, &evaluations) {
                 return Ok(encode(&Acknowledged { index: server.state().index() })?);
             }
-            let index = server.evaluations().write(evaluations).await.map_err(to_rpc_error)?;
+            let index = server.evaluation_write_queue().write(evaluations).await.map_err(to_rpc_error)?;
             Ok(encode(&Acknowledged { index })?)
         }
         other => Err(RpcError::Refused(format!("{other} is not a scheduling method"))),

@@ -83,7 +83,9 @@ impl RpcService {
                 let index = server.raft().read_barrier().await.map_err(|_| RpcError::NoLeader)?;
                 Ok(encode(&ReadIndexResponse { index })?)
             }
-            Method::NodeConnection => Ok(encode(&probe::handle_peer_query(server, decode(request)?).await?)?),
+            Method::NodeConnection => {
+                Ok(encode(&probe::handle_node_connection_query(server, decode(request)?).await?)?)
+            }
             Method::NodeUnresponsive => Ok(encode(&keepalive::handle_report(server, &decode(request)?)?)?),
             Method::EvaluationDequeue
             | Method::EvaluationAck
@@ -103,7 +105,7 @@ impl RpcService {
                 let request: NodeIdentityRequest = decode(request)?;
                 // The node may have learnt of the allocation from a server that is ahead of this one.
                 if server.state().allocation(request.allocation).is_none() {
-                    server.catch_up().await?;
+                    server.wait_for_read_index().await?;
                 }
                 self.authenticate(request.node_id, SecretId(request.secret.0))?;
                 Ok(encode(&identity::sign(server, request).await.map_err(remote::to_rpc_error)?)?)
@@ -183,7 +185,7 @@ impl Service for RpcService {
             Method::NodeWatch => {
                 let NodeWatchRequest { node_id, secret, key } = decode(request)?;
                 // A lagging server would roll the node's templates back to older data.
-                server.catch_up().await?;
+                server.wait_for_read_index().await?;
                 self.authenticate(node_id, SecretId(secret.0))?;
                 let subscription =
                     watch::Subscription::for_node(server.clone(), node_id, key).map_err(remote::to_rpc_error)?;
@@ -193,7 +195,7 @@ impl Service for RpcService {
             Method::NodeGossip => hosts::subscribe(server, request, updates),
             Method::KvRead => {
                 let request = decode(request)?;
-                server.catch_up().await?;
+                server.wait_for_read_index().await?;
                 server
                     .runtime()
                     .tasks
@@ -206,7 +208,7 @@ impl Service for RpcService {
                 let NodeControlRequest { node_id, secret } = decode(request)?;
                 self.authenticate(node_id, SecretId(secret.0))?;
                 let link = peer.link.clone();
-                let stream_id = server.streams().open(node_id, updates.clone(), link.clone());
+                let stream_id = server.control_streams().open(node_id, updates.clone(), link.clone());
                 let task_server = server.clone();
                 server.runtime().tasks.spawn(TaskKind::ClientStream, async move {
                     let probing = async {
@@ -242,7 +244,7 @@ impl Service for RpcService {
             }
             TunnelHello::Reverse { id, node_id, secret } => {
                 self.authenticate(node_id, SecretId(secret.0))?;
-                server.streams().accept_tunnel(node_id, id, stream)
+                server.control_streams().accept_tunnel(node_id, id, stream)
             }
         }
     }

@@ -7,7 +7,7 @@ use nomadd_state::State;
 
 use crate::error::{EndpointError, EndpointResult};
 
-pub use fuzzy::{fuzzy, fuzzy_filtered, fuzzy_with_config};
+pub use fuzzy::{fuzzy, fuzzy_among_visible, fuzzy_with_config};
 
 /// The maximum number of matches per context.
 const MAX_MATCHES: usize = 20;
@@ -52,7 +52,7 @@ struct SearchFilter<'a> {
 }
 
 impl SearchFilter<'_> {
-    fn contains(self, namespace: &str, id: &str) -> bool {
+    fn allows(self, namespace: &str, id: &str) -> bool {
         (self.namespace == "*" || namespace.is_empty() || namespace == self.namespace)
             && (self.visible)(&SearchObject { context: self.context, namespace, id })
     }
@@ -60,11 +60,11 @@ impl SearchFilter<'_> {
 
 /// Finds IDs with a prefix, in one context or in all. `namespace` may be `*`.
 pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> EndpointResult<SearchResponse> {
-    prefix_filtered(state, namespace, request, &|_| true)
+    prefix_among_visible(state, namespace, request, &|_| true)
 }
 
 /// [`prefix`] among what the caller may see. Hidden objects do not count towards the limit, or truncation would reveal them.
-pub fn prefix_filtered(
+pub fn prefix_among_visible(
     state: &State,
     namespace: &str,
     request: &SearchRequest,
@@ -99,8 +99,8 @@ fn parse_contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
 }
 
 fn search_context(state: &State, filter: SearchFilter<'_>, prefix: &str) -> (Vec<String>, bool) {
-    let is_searched = |object_namespace: &str| filter.contains(object_namespace, "");
-    let name_matches = |name: &&String| name.starts_with(prefix) && filter.contains("", name);
+    let is_searched = |object_namespace: &str| filter.allows(object_namespace, "");
+    let name_matches = |name: &&String| name.starts_with(prefix) && filter.allows("", name);
     match filter.context {
         "jobs" if filter.namespace != "*" => {
             let found = state.jobs_by_prefix(filter.namespace, prefix).filter(|job| is_searched(&job.namespace));
@@ -171,7 +171,7 @@ fn storage_objects<'a>(state: &'a State, filter: SearchFilter<'a>) -> impl Itera
             state.variables().map(move |stored| named(&stored.meta.path, &stored.meta.path, &stored.meta.namespace)),
         ),
     };
-    objects.filter(move |object| filter.contains(&object.namespace, &object.id))
+    objects.filter(move |object| filter.allows(&object.namespace, &object.id))
 }
 
 fn take_limited(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {

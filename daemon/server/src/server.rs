@@ -19,19 +19,19 @@ use crate::applier::PlanWriter;
 use crate::batch::BatchQueue;
 use crate::config::Config;
 use crate::error::{EndpointError, EndpointResult};
-use crate::events::{self, Events};
+use crate::events::{self, EventBuffer};
 use crate::jobs::DispatchWriter;
 use crate::keyring::signing_key::SigningKeyDemand;
 use crate::keyring::{self, Keystore, KeystoreError};
 use crate::leader;
 use crate::liveness::{Liveness, OutageTracker};
-use crate::nodes::event_batch::NodeEventBatch;
+use crate::nodes::event_batch::NodeEventWriter;
 use crate::nodes::inbox::{self, Inboxes};
 use crate::nodes::keepalive;
 use crate::nodes::updates::ClientUpdateWriter;
 use crate::peers::Peers;
 use crate::queue::Queue;
-use crate::streams::Streams;
+use crate::streams::ControlStreams;
 use crate::variables::locks::LockRenewals;
 use crate::volumes::VolumeCoordinator;
 use crate::worker::pool::WorkerConfig;
@@ -63,10 +63,10 @@ struct ServerInner {
     runtime: Runtime,
     eval_queue: Queue,
     worker_config: watch::Sender<WorkerConfig>,
-    plans: BatchQueue<PlanWriter>,
-    evaluations: BatchQueue<EvaluationWriter>,
+    plan_queue: BatchQueue<PlanWriter>,
+    evaluation_write_queue: BatchQueue<EvaluationWriter>,
     client_updates: BatchQueue<ClientUpdateWriter>,
-    node_events: BatchQueue<NodeEventBatch>,
+    node_events: BatchQueue<NodeEventWriter>,
     dispatches: BatchQueue<DispatchWriter>,
     liveness: Mutex<Liveness>,
     outage_tracker: Mutex<OutageTracker>,
@@ -75,9 +75,9 @@ struct ServerInner {
     keystore: Keystore,
     signing_key_demand: SigningKeyDemand,
     acl: AclState,
-    events: Events,
+    events: EventBuffer,
     peers: Peers,
-    streams: Streams,
+    control_streams: ControlStreams,
     inboxes: Inboxes,
     lock_renewals: LockRenewals,
     volumes: VolumeCoordinator,
@@ -95,17 +95,18 @@ impl Server {
     pub fn start(config: Config, raft: Raft, runtime: Runtime) -> Result<Self, StartError> {
         let keystore = Keystore::open(&config.directory, config.id.clone())?;
         let plan_writer = PlanWriter { raft: raft.clone(), random: runtime.random.clone() };
-        let (plans, write_plans) = BatchQueue::new(plan_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let (evaluations, write_evaluations) = BatchQueue::new(EvaluationWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (plan_queue, write_plans) = BatchQueue::new(plan_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (evaluation_write_queue, write_evaluations) =
+            BatchQueue::new(EvaluationWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let update_writer = ClientUpdateWriter { raft: raft.clone(), runtime: runtime.clone() };
         let (client_updates, write_updates) = BatchQueue::new(update_writer, raft.clone(), BATCH_QUEUE_CAPACITY);
-        let (node_events, write_node_events) = BatchQueue::new(NodeEventBatch, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (node_events, write_node_events) = BatchQueue::new(NodeEventWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let (dispatches, write_dispatches) = BatchQueue::new(DispatchWriter, raft.clone(), BATCH_QUEUE_CAPACITY);
         let server = Self(Arc::new(ServerInner {
             eval_queue: Queue::new(config.broker, runtime.clock.clone()),
             worker_config: watch::Sender::new(WorkerConfig::new(&config)),
-            plans,
-            evaluations,
+            plan_queue,
+            evaluation_write_queue,
             client_updates,
             node_events,
             dispatches,
@@ -116,8 +117,8 @@ impl Server {
             signing_key_demand: SigningKeyDemand::default(),
             acl: AclState::default(),
             peers: Peers::new(config.dialer.clone()),
-            events: Events::default(),
-            streams: Streams::default(),
+            events: EventBuffer::default(),
+            control_streams: ControlStreams::default(),
             inboxes: Inboxes::default(),
             lock_renewals: LockRenewals::default(),
             volumes: VolumeCoordinator::default(),
@@ -176,8 +177,8 @@ impl Server {
     }
 
     /// The control streams (long-lived RPC streams) of the nodes connected to this server.
-    pub fn streams(&self) -> &Streams {
-        &self.0.streams
+    pub fn control_streams(&self) -> &ControlStreams {
+        &self.0.control_streams
     }
 
     pub(crate) fn inboxes(&self) -> &Inboxes {
@@ -199,7 +200,7 @@ impl Server {
     }
 
     /// The buffer of the event stream.
-    pub fn events(&self) -> &Events {
+    pub fn events(&self) -> &EventBuffer {
         &self.0.events
     }
 
@@ -282,19 +283,19 @@ impl Server {
     pub(crate) fn worker_config_sender(&self) -> &watch::Sender<WorkerConfig> {
         &self.0.worker_config
     }
-    pub(crate) fn plans(&self) -> &BatchQueue<PlanWriter> {
-        &self.0.plans
+    pub(crate) fn plan_queue(&self) -> &BatchQueue<PlanWriter> {
+        &self.0.plan_queue
     }
-    pub(crate) fn evaluations(&self) -> &BatchQueue<EvaluationWriter> {
-        &self.0.evaluations
+    pub(crate) fn evaluation_write_queue(&self) -> &BatchQueue<EvaluationWriter> {
+        &self.0.evaluation_write_queue
     }
-    pub(crate) fn client_updates(&self) -> &BatchQueue<ClientUpdateWriter> {
+    pub(crate) fn client_update_queue(&self) -> &BatchQueue<ClientUpdateWriter> {
         &self.0.client_updates
     }
-    pub(crate) fn node_events(&self) -> &BatchQueue<NodeEventBatch> {
+    pub(crate) fn node_events(&self) -> &BatchQueue<NodeEventWriter> {
         &self.0.node_events
     }
-    pub(crate) fn dispatches(&self) -> &BatchQueue<DispatchWriter> {
+    pub(crate) fn dispatch_queue(&self) -> &BatchQueue<DispatchWriter> {
         &self.0.dispatches
     }
     pub(crate) fn lock_renewals(&self) -> &LockRenewals {

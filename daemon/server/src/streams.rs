@@ -39,7 +39,7 @@ pub(crate) struct UnresponsiveNode {
     /// The time since its last message.
     pub idle_time: Duration,
     /// How its connection ended; `None` while it is still open.
-    pub end: Option<LinkCloseReason>,
+    pub close_reason: Option<LinkCloseReason>,
 }
 
 struct OpenStream {
@@ -50,7 +50,7 @@ struct OpenStream {
 }
 
 struct EndedStream {
-    end: LinkCloseReason,
+    close_reason: LinkCloseReason,
     last_message_at: Instant,
     ended_at: Instant,
     last_reported: Option<Instant>,
@@ -58,7 +58,7 @@ struct EndedStream {
 
 /// The control streams of the nodes that are connected to this server.
 #[derive(Default)]
-pub struct Streams(Mutex<Inner>);
+pub struct ControlStreams(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -76,7 +76,7 @@ struct Inner {
 
 /// Removes a tunnel request when its caller stops waiting, including by cancellation.
 struct PendingTunnel<'a> {
-    streams: &'a Streams,
+    streams: &'a ControlStreams,
     id: [u8; 16],
 }
 
@@ -86,13 +86,13 @@ impl Drop for PendingTunnel<'_> {
     }
 }
 
-impl fmt::Debug for Streams {
+impl fmt::Debug for ControlStreams {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Streams").field("nodes", &self.lock().nodes.len()).finish_non_exhaustive()
+        f.debug_struct("ControlStreams").field("nodes", &self.lock().nodes.len()).finish_non_exhaustive()
     }
 }
 
-impl Streams {
+impl ControlStreams {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -118,12 +118,14 @@ impl Streams {
     }
 
     /// Records that a node's connection has ended after its stream.
-    pub(crate) fn record_disconnect(&self, node: NodeId, end: LinkCloseReason, idle_time: Duration) {
+    pub(crate) fn record_disconnect(&self, node: NodeId, close_reason: LinkCloseReason, idle_time: Duration) {
         let mut inner = self.lock();
         if !inner.nodes.contains_key(&node) {
             let ended_at = Instant::now();
             let last_message_at = ended_at.checked_sub(idle_time).unwrap_or(ended_at);
-            inner.ended_streams.insert(node, EndedStream { end, last_message_at, ended_at, last_reported: None });
+            inner
+                .ended_streams
+                .insert(node, EndedStream { close_reason, last_message_at, ended_at, last_reported: None });
         }
     }
 
@@ -163,17 +165,17 @@ impl Streams {
         ended_streams.retain(|_, stream| now.duration_since(stream.ended_at) < ENDED_STREAM_RETENTION);
         let open = nodes.iter_mut().filter_map(|(node, open)| {
             let idle_time = open.link.idle_time();
-            let unresponsive = UnresponsiveNode { node: *node, idle_time, end: open.link.close_reason() };
+            let unresponsive = UnresponsiveNode { node: *node, idle_time, close_reason: open.link.close_reason() };
             (idle_time.min(since_stall) >= KEEPALIVE_TIMEOUT && is_report_due(open.last_reported))
                 .then_some((unresponsive, &mut open.last_reported))
         });
         let ended = ended_streams.iter_mut().filter_map(|(node, stream)| {
             let may_reopen =
-                stream.end == LinkCloseReason::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
+                stream.close_reason == LinkCloseReason::Closed && now.duration_since(stream.ended_at) < REOPEN_TIMEOUT;
             let unresponsive = UnresponsiveNode {
                 node: *node,
                 idle_time: now.duration_since(stream.last_message_at),
-                end: Some(stream.end),
+                close_reason: Some(stream.close_reason),
             };
             (!may_reopen && is_report_due(stream.last_reported)).then_some((unresponsive, &mut stream.last_reported))
         });
@@ -259,7 +261,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_requested_node_can_open_a_tunnel() {
-        let streams = std::sync::Arc::new(Streams::default());
+        let streams = std::sync::Arc::new(ControlStreams::default());
         assert!(matches!(streams.open_tunnel(NODE, [1; 16]).await, Err(RpcError::Unreachable)));
         let (sender, mut requests) = mpsc::channel(4);
         let stream_id = streams.open(NODE, sender, link());
@@ -280,7 +282,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_tunnel_request_is_removed_when_its_caller_is_cancelled() {
-        let streams = Streams::default();
+        let streams = ControlStreams::default();
         let (sender, _requests) = mpsc::channel(4);
         streams.open(NODE, sender, link());
         tokio::select! {
@@ -293,7 +295,7 @@ mod tests {
 
     #[test]
     fn closing_an_old_stream_keeps_the_new_one() {
-        let streams = Streams::default();
+        let streams = ControlStreams::default();
         let old = streams.open(NODE, mpsc::channel(1).0, link());
         streams.open(NODE, mpsc::channel(1).0, link());
         assert!(!streams.close(NODE, old));
@@ -302,9 +304,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timed_out_connections_are_reported_and_closed_ones_unless_reopened() {
-        let streams = Streams::default();
-        let reports =
-            || streams.take_unresponsive_nodes(8).into_iter().map(|unresponsive| unresponsive.end).collect::<Vec<_>>();
+        let streams = ControlStreams::default();
+        let reports = || {
+            streams
+                .take_unresponsive_nodes(8)
+                .into_iter()
+                .map(|unresponsive| unresponsive.close_reason)
+                .collect::<Vec<_>>()
+        };
         let stream_id = streams.open(NODE, mpsc::channel(1).0, link());
         assert_eq!(reports(), []);
         assert!(streams.is_live(NODE) && streams.close(NODE, stream_id));

@@ -4,12 +4,12 @@ use nomadd_state::Command;
 
 use crate::caller::Caller;
 use crate::error::EndpointResult;
-use crate::leader::{AgePolicy, collect};
+use crate::leader::{AgePolicy, collect_all_garbage};
 use crate::server::Server;
 
 /// Collects all terminal objects, whatever their age.
 pub async fn collect_garbage(server: &Server, _caller: &Caller) -> EndpointResult<()> {
-    collect(server, AgePolicy::Any).await
+    collect_all_garbage(server, AgePolicy::Any).await
 }
 
 /// Recomputes the summaries of all jobs.

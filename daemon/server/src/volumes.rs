@@ -35,10 +35,10 @@ pub enum NodeConfirmation {
 /// Serialises this server's volume operations. Nothing in it needs to survive a leader change.
 #[derive(Debug, Default)]
 pub(crate) struct VolumeCoordinator {
-    plugins: KeyedLock<String>,
-    csi_volumes: KeyedLock<NamespacedKey>,
+    plugin_locks: KeyedLock<String>,
+    csi_volume_locks: KeyedLock<NamespacedKey>,
     /// Keyed by namespace, name and node, because volumes on several nodes may share a name.
-    host_volumes: KeyedLock<(NamespacedKey, String)>,
+    host_volume_locks: KeyedLock<(NamespacedKey, String)>,
     claims: claims::InFlightClaims,
 }
 
@@ -75,7 +75,7 @@ async fn commit(server: &Server, command: Command) -> VolumeResult<u64> {
 }
 
 /// A stored volume with its secrets decrypted, as plugins need it.
-fn with_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
+fn with_decrypted_secrets(server: &Server, state: &State, stored: &StoredCsiVolume) -> VolumeResult<CSIVolume> {
     let encryption_context =
         EncryptionContext::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
     let secrets =

@@ -1,11 +1,11 @@
 //! Subscriptions to services, nodes, variables, KV and grants (the resolved permissions of an ACL token or a task): the
-//! data behind templates, DNS, Consul's catalog API and the access control of client agents. A `DataKey` names what is
+//! data behind templates, DNS, Consul's catalog API and the access control of client agents. A `SubscriptionKey` names what is
 //! subscribed to. With ACLs on, a node gets only the secrets that one of its tasks may read.
 
 use std::sync::Arc;
 
-use nomadd_acl::{Acl, Level, VariableCapability};
-use nomadd_model::{DataKey, DataValue, Grant, NodeId, Variable, VariableMetadata};
+use nomadd_acl::{AccessLevel, Acl, VariableCapability};
+use nomadd_model::{Grant, NodeId, SubscriptionKey, SubscriptionValue, Variable, VariableMetadata};
 use nomadd_raft::Watcher;
 use nomadd_state::{State, Table, WatchKey};
 use ring::digest::{SHA256, digest};
@@ -20,9 +20,9 @@ use crate::{kv, variables};
 #[derive(Debug)]
 pub struct Subscription {
     server: Server,
-    key: DataKey,
+    key: SubscriptionKey,
     /// The node whose tasks limit what is sent, if there is a limit.
-    node: Option<NodeId>,
+    limiting_node: Option<NodeId>,
     watcher: Watcher,
     /// The key's index at the last read, and the ACL rules that filtered it.
     last_read: Option<(u64, Vec<Arc<Acl>>)>,
@@ -32,22 +32,22 @@ pub struct Subscription {
 
 impl Subscription {
     /// Subscribes to a key for this agent, which authorises each use of the value itself.
-    pub fn new(server: Server, key: DataKey) -> Self {
+    pub fn new(server: Server, key: SubscriptionKey) -> Self {
         Self::open(server, None, key)
     }
 
     /// Subscribes to a key for an authenticated node.
-    pub(crate) fn for_node(server: Server, node: NodeId, key: DataKey) -> EndpointResult<Self> {
+    pub(crate) fn for_node(server: Server, node: NodeId, key: SubscriptionKey) -> EndpointResult<Self> {
         let denied = |reason: String| EndpointError::new(403, format!("Permission denied: node {node} {reason}"));
         let state = server.state();
         let is_limited = server.config().acl.enabled && is_encrypted(&key);
         match &key {
-            DataKey::Workload { allocation, .. }
+            SubscriptionKey::Workload { allocation, .. }
                 if state.allocation(*allocation).is_some_and(|stored| stored.node_id != node) =>
             {
                 Err(denied(format!("does not run allocation {allocation}")))
             }
-            DataKey::Variable { path: name, .. } | DataKey::Kv { key: name }
+            SubscriptionKey::Variable { path: name, .. } | SubscriptionKey::Kv { key: name }
                 if is_limited && !may_read(&resolve::rules_for_node(&server, &state, node), &key) =>
             {
                 Err(denied(format!("runs no task that may read {name:?}")))
@@ -56,24 +56,24 @@ impl Subscription {
         }
     }
 
-    fn open(server: Server, node: Option<NodeId>, key: DataKey) -> Self {
+    fn open(server: Server, limiting_node: Option<NodeId>, key: SubscriptionKey) -> Self {
         let mut keys = match &key {
-            DataKey::Token { secret } => resolve::watch_keys(&server.state(), secret),
-            key => WatchKey::for_data_key(key),
+            SubscriptionKey::Token { secret } => resolve::watch_keys(&server.state(), secret),
+            key => WatchKey::for_subscription_key(key),
         };
         if is_encrypted(&key) {
             // A value becomes readable when its root key is replicated to this server.
             keys.push(WatchKey::Table(Table::RootKeys));
         }
-        if let Some(node) = node {
-            keys.extend([WatchKey::NodeAllocations(node), WatchKey::Table(Table::AclPolicies)]);
+        if let Some(limiting_node) = limiting_node {
+            keys.extend([WatchKey::NodeAllocations(limiting_node), WatchKey::Table(Table::AclPolicies)]);
         }
-        Self { watcher: server.watch(keys), server, key, node, last_read: None, last_sent_hash: None }
+        Self { watcher: server.watch(keys), server, key, limiting_node, last_read: None, last_sent_hash: None }
     }
 
     /// The current value at the first call, and then each value that differs from the one before. A value that cannot be
     /// decrypted, or may no longer be read, is not reported as missing: the subscriber keeps what it has. Cancel-safe.
-    pub async fn next(&mut self) -> DataValue {
+    pub async fn next(&mut self) -> SubscriptionValue {
         loop {
             match self.read_change() {
                 Ok(Some(value)) => return value,
@@ -84,73 +84,86 @@ impl Subscription {
         }
     }
 
-    fn read_change(&mut self) -> EndpointResult<Option<DataValue>> {
+    fn read_change(&mut self) -> EndpointResult<Option<SubscriptionValue>> {
         let state = self.server.state();
-        let is_grant = matches!(self.key, DataKey::Token { .. } | DataKey::Workload { .. });
-        let index = if is_grant { state.index().max(1) } else { state.data_index(&self.key) };
+        let is_grant = matches!(self.key, SubscriptionKey::Token { .. } | SubscriptionKey::Workload { .. });
+        let index = if is_grant { state.index().max(1) } else { state.subscription_index(&self.key) };
         let last_rules = self.last_read.as_ref().filter(|(read_index, _)| *read_index == index).map(|(_, rules)| rules);
-        let is_filtered = self.node.is_some() && matches!(self.key, DataKey::Variables { .. } | DataKey::KvTree { .. });
+        let is_filtered = self.limiting_node.is_some()
+            && matches!(self.key, SubscriptionKey::Variables { .. } | SubscriptionKey::KvTree { .. });
         if last_rules.is_some() && !is_filtered {
             return Ok(None);
         }
-        let rules = self.node.map(|node| resolve::rules_for_node(&self.server, &state, node)).unwrap_or_default();
+        let rules =
+            self.limiting_node.map(|node| resolve::rules_for_node(&self.server, &state, node)).unwrap_or_default();
         let is_same = |last: &Vec<Arc<Acl>>| last.iter().map(Arc::as_ptr).eq(rules.iter().map(Arc::as_ptr));
-        if last_rules.is_some_and(is_same) || (self.node.is_some() && !may_read(&rules, &self.key)) {
+        if last_rules.is_some_and(is_same) || (self.limiting_node.is_some() && !may_read(&rules, &self.key)) {
             return Ok(None);
         }
-        let value = DataValue { index: 0, ..self.read_value(&state, &rules)? };
+        let value = SubscriptionValue { index: 0, ..self.read_value(&state, &rules)? };
         self.last_read = Some((index, rules));
         let hash = rmp_serde::to_vec(&value).ok().map(|bytes| digest(&SHA256, &bytes).as_ref().to_vec());
         if hash.is_some() && hash == self.last_sent_hash {
             return Ok(None);
         }
         self.last_sent_hash = hash;
-        Ok(Some(DataValue { index, ..value }))
+        Ok(Some(SubscriptionValue { index, ..value }))
     }
 
     /// Locks are left out, because the ID of a lock is its holder's credential.
-    fn read_value(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<DataValue> {
+    fn read_value(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<SubscriptionValue> {
         let server = &self.server;
-        let allows = |check: &dyn Fn(&Acl) -> bool| self.node.is_none() || rules.iter().any(|acl| check(acl));
-        let mut value = DataValue::default();
+        let allows = |check: &dyn Fn(&Acl) -> bool| self.limiting_node.is_none() || rules.iter().any(|acl| check(acl));
+        let mut value = SubscriptionValue::default();
         match &self.key {
-            DataKey::Variable { namespace, path } => {
+            SubscriptionKey::Variable { namespace, path } => {
                 value.variable = variables::read_decrypted(server, state, namespace, path)?
                     .map(|found| Variable { lock: None, ..found });
             }
-            DataKey::Variables { namespace, prefix } => {
+            SubscriptionKey::Variables { namespace, prefix } => {
                 let found = state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta);
                 let found = found.filter(|meta| {
                     allows(&|acl| acl.allows_variable(&meta.namespace, &meta.path, VariableCapability::List))
                 });
                 value.variables = found.map(|meta| VariableMetadata { lock: None, ..meta.clone() }).collect();
             }
-            DataKey::Kv { key } => value.entries.extend(kv::read(server, state, key)?),
-            DataKey::KvTree { prefix } => {
-                value.entries = kv::list(server, state, prefix, |key| allows(&|acl| acl.allows_kv(key, Level::Read)))?;
+            SubscriptionKey::Kv { key } => value.entries.extend(kv::read(server, state, key)?),
+            SubscriptionKey::KvTree { prefix } => {
+                value.entries =
+                    kv::list(server, state, prefix, |key| allows(&|acl| acl.allows_kv(key, AccessLevel::Read)))?;
             }
-            DataKey::Token { secret } => value.grant = Some(Arc::new(resolve::grant_for_secret(server, state, secret))),
-            DataKey::Workload { allocation, task } if server.config().acl.enabled => {
+            SubscriptionKey::Token { secret } => {
+                value.grant = Some(Arc::new(resolve::grant_for_secret(server, state, secret)))
+            }
+            SubscriptionKey::Workload { allocation, task } if server.config().acl.enabled => {
                 value.grant = Some(Arc::new(resolve::grant_for_workload(state, *allocation, task)));
             }
-            DataKey::Workload { .. } => value.grant = Some(Arc::new(Grant { management: true, ..Grant::default() })),
-            key => value = state.data_value(key).unwrap_or_default(),
+            SubscriptionKey::Workload { .. } => {
+                value.grant = Some(Arc::new(Grant { management: true, ..Grant::default() }))
+            }
+            key => value = state.subscription_value(key).unwrap_or_default(),
         }
         Ok(value)
     }
 }
 
-fn is_encrypted(key: &DataKey) -> bool {
-    matches!(key, DataKey::Variable { .. } | DataKey::Variables { .. } | DataKey::Kv { .. } | DataKey::KvTree { .. })
+fn is_encrypted(key: &SubscriptionKey) -> bool {
+    matches!(
+        key,
+        SubscriptionKey::Variable { .. }
+            | SubscriptionKey::Variables { .. }
+            | SubscriptionKey::Kv { .. }
+            | SubscriptionKey::KvTree { .. }
+    )
 }
 
 /// Whether the rules of any of a node's tasks allow reading a single value. Lists are filtered instead.
-fn may_read(rules: &[Arc<Acl>], key: &DataKey) -> bool {
+fn may_read(rules: &[Arc<Acl>], key: &SubscriptionKey) -> bool {
     match key {
-        DataKey::Variable { namespace, path } => {
+        SubscriptionKey::Variable { namespace, path } => {
             rules.iter().any(|acl| acl.allows_variable(namespace, path, VariableCapability::Read))
         }
-        DataKey::Kv { key } => rules.iter().any(|acl| acl.allows_kv(key, Level::Read)),
+        SubscriptionKey::Kv { key } => rules.iter().any(|acl| acl.allows_kv(key, AccessLevel::Read)),
         _ => true,
     }
 }

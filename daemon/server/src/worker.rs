@@ -27,7 +27,7 @@ use nomadd_state::{Command, EvaluationUpsert, Response};
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard, oneshot};
 use tokio::time::timeout;
 
-use crate::applier::{Submission, split_off_excess};
+use crate::applier::{PlanSubmission, split_at_entry_limit};
 use crate::batch::BatchWriter;
 use crate::broker::Delivery;
 use crate::error::{EndpointError, EndpointResult};
@@ -105,8 +105,8 @@ async fn run_leader_worker(server: Server, slot: usize) {
             }
             // A delivery (one hand-out of an evaluation to a worker) is stale once the evaluation was redelivered, and
             // its result is then outdated. For a current one, the nack timer is paused during the commit.
-            Ok(evaluations) => match server.eval_queue().pause(id, delivery.token) {
-                Ok(()) => server.evaluations().send(evaluations).await,
+            Ok(evaluations) => match server.eval_queue().pause_nack_timer(id, delivery.token) {
+                Ok(()) => server.evaluation_write_queue().send(evaluations).await,
                 Err(stale) => Err(EndpointError::server_error(stale.to_string())),
             },
             Err(error) => Err(error),
@@ -152,7 +152,7 @@ async fn run_follower_worker(server: Server, slot: usize) {
         // Catch up before dequeuing: on a lagging server the evaluation would wait, and block all others of its job.
         let result = match is_caught_up {
             true => process_for_leader(&server, worker, kinds, &mut scheduler).await,
-            false => server.catch_up().await,
+            false => server.wait_for_read_index().await,
         };
         is_caught_up = result.is_ok();
         if let Err(error) = result {
@@ -285,24 +285,26 @@ async fn process_evaluation(
         };
         let outcome = schedule(server, target, scheduler, evaluation).await?;
         let updated = outcome.evaluation;
-        let (delayed, mut updates): (Vec<_>, Vec<_>) =
-            outcome.created.into_iter().partition(|created| created.wait_until.0 != 0);
+        let (delayed, mut updates): (Vec<_>, Vec<_>) = outcome
+            .created_evaluations
+            .into_iter()
+            .partition(|created_evaluations| created_evaluations.wait_until.0 != 0);
         let Some(mut plan) = outcome.plan else {
             updates.extend(delayed);
             updates.insert(0, updated);
             return Ok(updates);
         };
         // An `all_at_once` plan cannot be split.
-        let mut rest = if plan.all_at_once { None } else { split_off_excess(&mut plan) };
-        let mut result = submit(server, target, delivery, Submission { plan, evaluations: delayed }).await?;
+        let mut remaining_plan = if plan.all_at_once { None } else { split_at_entry_limit(&mut plan) };
+        let mut result = submit(server, target, delivery, PlanSubmission { plan, evaluations: delayed }).await?;
         let mut placed = result.placed;
         while result.refresh_index == 0
-            && let Some(mut plan) = rest.take()
+            && let Some(mut plan) = remaining_plan.take()
         {
             // The job was unchanged up to this index. A later change gets the remaining plan rejected and recomputed.
             plan.snapshot_index = result.index;
-            rest = split_off_excess(&mut plan);
-            result = submit(server, target, delivery, Submission { plan, evaluations: Vec::new() }).await?;
+            remaining_plan = split_at_entry_limit(&mut plan);
+            result = submit(server, target, delivery, PlanSubmission { plan, evaluations: Vec::new() }).await?;
             placed += result.placed;
         }
         if result.refresh_index == 0 {
@@ -313,10 +315,10 @@ async fn process_evaluation(
         failed_attempts = if placed > 0 { 0 } else { failed_attempts + 1 };
         if failed_attempts >= max_attempts {
             let context = scheduler_context(server, target);
-            let Outcome { evaluation: failed, mut created, .. } =
+            let Outcome { evaluation: failed, mut created_evaluations, .. } =
                 nomadd_scheduler::max_attempts_outcome(&updated, max_attempts, &context);
-            created.insert(0, failed);
-            return Ok(created);
+            created_evaluations.insert(0, failed);
+            return Ok(created_evaluations);
         }
         min_index = min_index.max(result.refresh_index).max(result.index);
     }
@@ -349,7 +351,8 @@ async fn schedule(
     let (context, state, task_evaluation) = (scheduler_context(server, target), server.state(), Arc::clone(evaluation));
     let mut owned_scheduler = std::mem::take(scheduler);
     let started = tokio::time::Instant::now();
-    let has_nothing_to_schedule = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
+    let has_nothing_to_schedule =
+        nomadd_scheduler::job_needs_no_nodes(&state, &evaluation.namespace, &evaluation.job_id);
     let compute = move || {
         let outcome = owned_scheduler.process(&state, &task_evaluation, &context);
         (outcome, owned_scheduler)
@@ -381,7 +384,7 @@ fn set_allocation_time(outcome: &mut Outcome, elapsed: Duration) {
         batch.metrics.iter_mut().for_each(set_time);
         batch.placements.iter_mut().filter_map(|placement| placement.metrics.as_mut()).for_each(set_time);
     }
-    for evaluation in std::iter::once(&mut outcome.evaluation).chain(&mut outcome.created) {
+    for evaluation in std::iter::once(&mut outcome.evaluation).chain(&mut outcome.created_evaluations) {
         evaluation.failed_tg_allocs.values_mut().for_each(set_time);
     }
 }
@@ -391,10 +394,10 @@ async fn submit(
     server: &Server,
     target: &PlanTarget,
     delivery: &Delivery,
-    submission: Submission,
+    submission: PlanSubmission,
 ) -> EndpointResult<PlanResult> {
     if let PlanTarget::Leader { connection, token, .. } = target {
-        let Submission { plan, evaluations } = submission;
+        let PlanSubmission { plan, evaluations } = submission;
         let request = PlanSubmitRequest { id: delivery.evaluation.id, token: *token, plan, evaluations };
         let rpc = call::<_, PlanResult>(&**connection, Method::PlanSubmit, &request);
         return with_timeout(RPC_TIMEOUT, rpc).await.map_err(|error| EndpointError::server_error(error.to_string()));
@@ -403,7 +406,7 @@ async fn submit(
     let stale_error = |stale: crate::broker::StaleDelivery| EndpointError::server_error(stale.to_string());
     let pause_guard = queue.pause_guard(id, delivery.token).map_err(stale_error)?;
     let started = std::time::Instant::now();
-    let result = server.plans().write(submission).await;
+    let result = server.plan_queue().write(submission).await;
     metrics::histogram!("nomad.nomad.plan.submit").record(started.elapsed().as_secs_f64() * 1e3);
     pause_guard.resume().map_err(stale_error)?;
     result
@@ -458,17 +461,17 @@ mod tests {
         let mut outcome = Outcome {
             plan: Some(nomadd_model::Plan { placements: vec![batch], ..Default::default() }),
             evaluation: Evaluation::default(),
-            created: vec![Evaluation::default()],
+            created_evaluations: vec![Evaluation::default()],
             annotations: None,
         };
         let shared = Arc::new(AllocationMetric::default());
         outcome.evaluation.failed_tg_allocs.insert("g".into(), Arc::clone(&shared));
-        outcome.created[0].failed_tg_allocs.insert("g".into(), shared);
+        outcome.created_evaluations[0].failed_tg_allocs.insert("g".into(), shared);
         set_allocation_time(&mut outcome, Duration::from_nanos(300));
         let batch = &outcome.plan.as_ref().unwrap().placements[0];
         assert_eq!(batch.metrics.as_ref().unwrap().allocation_time, SignedDuration(100));
         assert_eq!(batch.placements[0].metrics.as_ref().unwrap().allocation_time, SignedDuration(100));
         assert_eq!(outcome.evaluation.failed_tg_allocs["g"].allocation_time, SignedDuration(100));
-        assert_eq!(outcome.created[0].failed_tg_allocs["g"].allocation_time, SignedDuration(100));
+        assert_eq!(outcome.created_evaluations[0].failed_tg_allocs["g"].allocation_time, SignedDuration(100));
     }
 }

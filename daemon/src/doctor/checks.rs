@@ -4,7 +4,7 @@ mod network;
 
 use std::path::PathBuf;
 
-use crate::doctor::facts::{Cgroups, Configuration, Disk, DistroFamily, Facts, OpenFileLimit, Port, PortOwner};
+use crate::doctor::facts::{Cgroups, ConfigStatus, Disk, DistroFamily, Facts, OpenFileLimit, Port, PortOwner};
 
 /// The executor (the per-task monitor process) closes the descriptors that a task must not inherit with close_range,
 /// which came with this release.
@@ -311,33 +311,33 @@ fn check_clock_skew(facts: &Facts) -> Finding {
 }
 
 fn check_configuration(facts: &Facts) -> Finding {
-    match &facts.configuration {
-        Configuration::None => Finding::with_repair(
+    match &facts.config_status {
+        ConfigStatus::None => Finding::with_repair(
             Severity::Advice,
             "configuration",
             "none was found in /etc/nomad.d or given with -config, so the default ports and directories were checked",
             "nomadctl doctor -config PATH",
         ),
-        Configuration::Valid { paths, .. } => {
+        ConfigStatus::Valid { paths, .. } => {
             let paths: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
             Finding::passed("configuration", format!("{} is valid", paths.join(", ")))
         }
-        Configuration::Invalid(problems) => Finding::with_repair(
+        ConfigStatus::Invalid(problems) => Finding::with_repair(
             Severity::Problem,
             "configuration",
             format!("the configuration is invalid: {}", problems.trim().replace('\n', "; ")),
             "correct it, then: nomadd config validate /etc/nomad.d",
         ),
-        Configuration::NotFound(path) => {
+        ConfigStatus::NotFound(path) => {
             let message = format!("{} does not exist", path.display());
             Finding::with_repair(Severity::Unknown, "configuration", message, "check the path")
         }
-        Configuration::Unreadable(reason) => needs_root("configuration", reason),
+        ConfigStatus::Unreadable(reason) => needs_root("configuration", reason),
     }
 }
 
 fn configuration_warnings(facts: &Facts) -> Vec<Finding> {
-    let Configuration::Valid { warnings, .. } = &facts.configuration else { return Vec::new() };
+    let ConfigStatus::Valid { warnings, .. } = &facts.config_status else { return Vec::new() };
     let finding = |text: &String| Finding {
         check: "configuration",
         severity: Severity::Advice,
@@ -435,7 +435,7 @@ fn check_open_files(limit: OpenFileLimit) -> Finding {
 fn check_secrets(facts: &Facts) -> Vec<Finding> {
     if facts.exposed_secrets.is_empty() {
         // Only a valid configuration shows which files hold secrets.
-        let is_known = matches!(facts.configuration, Configuration::Valid { .. } | Configuration::None);
+        let is_known = matches!(facts.config_status, ConfigStatus::Valid { .. } | ConfigStatus::None);
         let passed = || Finding::passed("secrets", "no file with a secret can be read by other users");
         return is_known.then(passed).into_iter().collect();
     }

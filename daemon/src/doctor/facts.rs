@@ -53,7 +53,7 @@ pub struct Facts {
     /// A message for each other helper binary that is missing.
     pub missing_helpers: Vec<String>,
     /// The configuration.
-    pub configuration: Configuration,
+    pub config_status: ConfigStatus,
     /// World-readable files with secrets, each with a description of the secret.
     pub exposed_secrets: Vec<(PathBuf, String)>,
     /// Configured directories that do not exist, each with its purpose.
@@ -134,7 +134,7 @@ pub struct OpenFileLimit {
 
 /// The result of loading the agent's configuration.
 #[derive(Clone, Debug, Default)]
-pub enum Configuration {
+pub enum ConfigStatus {
     /// None was given, and the default directory does not exist.
     #[default]
     None,

@@ -15,7 +15,7 @@ use nomadd_config::{Config, Mode};
 use nomadd_runtime::Runtime;
 
 use crate::agent::require_role;
-use crate::doctor::facts::{Configuration, Facts};
+use crate::doctor::facts::{ConfigStatus, Facts};
 use crate::network::TransportSecurity;
 use crate::{config_check, interfaces};
 
@@ -24,7 +24,7 @@ const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\
 
 /// Collects all facts; `files` are the agent's configuration.
 pub fn collect_facts(files: &[PathBuf]) -> Facts {
-    let (config, configuration) = load_config(files);
+    let (config, config_status) = load_config(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
     let cni_plugin_dirs = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
     let mut facts = Facts {
@@ -44,7 +44,7 @@ pub fn collect_facts(files: &[PathBuf]) -> Facts {
         firewalld: network
             .as_ref()
             .and_then(|network| netfilter::firewalld(&network.bridge_name, &network.bridge_subnet)),
-        lacks_nft: nomadd_network::rules::find_tool("nft").is_err(),
+        lacks_nft: nomadd_network::firewall::find_firewall_tool("nft").is_err(),
         unprotected_api_addresses: config.as_ref().map(agent::unprotected_api_addresses).unwrap_or_default(),
         missing_helpers: agent::missing_helpers(),
         clock_synchronized: host::is_clock_synchronized(),
@@ -52,7 +52,7 @@ pub fn collect_facts(files: &[PathBuf]) -> Facts {
         disks: BTreeMap::new(),
         ports: Vec::new(),
         open_files: agent::open_file_limit(None),
-        configuration,
+        config_status,
         executor_search_paths: agent::executor_search_paths(),
         exposed_secrets: Vec::new(),
         missing_dirs: Vec::new(),
@@ -75,38 +75,39 @@ pub fn collect_facts(files: &[PathBuf]) -> Facts {
 }
 
 /// Loads the configuration, falling back to the defaults, and reports the result.
-fn load_config(files: &[PathBuf]) -> (Option<Config>, Configuration) {
+fn load_config(files: &[PathBuf]) -> (Option<Config>, ConfigStatus) {
     let interfaces = interfaces::read();
     let fallback = || {
         let flags = [DEFAULTS.to_owned()];
-        nomadd_config::load(Mode::Configured, &[], &flags, &interfaces).ok().map(|loaded| loaded.config)
+        nomadd_config::load(Mode::Normal, &[], &flags, &interfaces).ok().map(|loaded| loaded.config)
     };
     if files.is_empty() {
-        return (fallback(), Configuration::None);
+        return (fallback(), ConfigStatus::None);
     }
     if let Some(path) = files.iter().find(|path| path.try_exists().is_ok_and(|exists| !exists)) {
-        return (fallback(), Configuration::NotFound(path.clone()));
+        return (fallback(), ConfigStatus::NotFound(path.clone()));
     }
-    let sources = match nomadd_config::read(files) {
+    let sources = match nomadd_config::read_config_files(files) {
         Ok(sources) => sources,
-        Err(problem) => return (fallback(), Configuration::Unreadable(problem.to_string())),
+        Err(problem) => return (fallback(), ConfigStatus::Unreadable(problem.to_string())),
     };
-    let loaded = nomadd_config::load(Mode::Configured, &sources, &[], &interfaces);
+    let loaded = nomadd_config::load(Mode::Normal, &sources, &[], &interfaces);
     let checked = loaded.map_err(|problems| problems.to_string()).and_then(require_role).and_then(|loaded| {
         let warnings = config_check::check(&loaded)?;
         Ok((loaded.config, warnings))
     });
     let (config, warnings) = match checked {
         Ok(checked) => checked,
-        Err(problems) => return (fallback(), Configuration::Invalid(problems)),
+        Err(problems) => return (fallback(), ConfigStatus::Invalid(problems)),
     };
-    let configuration =
-        match TransportSecurity::new(&config, &Runtime::real(1)).map_err(|error| nomadd_text::error_chain(&*error)) {
-            Ok(_) => Configuration::Valid { paths: files.to_vec(), warnings },
-            Err(problem) if rustix::process::geteuid().is_root() => Configuration::Invalid(problem),
-            // Private keys are usually readable only by root.
-            Err(problem) => Configuration::Unreadable(problem),
-        };
+    let configuration = match TransportSecurity::new(&config, &Runtime::with_blocking_threads(1))
+        .map_err(|error| nomadd_text::error_chain(&*error))
+    {
+        Ok(_) => ConfigStatus::Valid { paths: files.to_vec(), warnings },
+        Err(problem) if rustix::process::geteuid().is_root() => ConfigStatus::Invalid(problem),
+        // Private keys are usually readable only by root.
+        Err(problem) => ConfigStatus::Unreadable(problem),
+    };
     (Some(config), configuration)
 }
 
@@ -117,7 +118,7 @@ mod tests {
     #[test]
     fn a_missing_path_is_not_reported_as_unreadable() {
         let (_, configuration) = load_config(&["/nowhere".into()]);
-        assert!(matches!(configuration, Configuration::NotFound(_)), "{configuration:?}");
+        assert!(matches!(configuration, ConfigStatus::NotFound(_)), "{configuration:?}");
     }
 
     #[test]
@@ -126,7 +127,7 @@ mod tests {
         let file = directory.path().join("agent.hcl");
         let is_valid = |tls: &str| {
             std::fs::write(&file, format!("{DEFAULTS}{tls}")).unwrap();
-            matches!(load_config(std::slice::from_ref(&file)).1, Configuration::Valid { .. })
+            matches!(load_config(std::slice::from_ref(&file)).1, ConfigStatus::Valid { .. })
         };
         assert!(is_valid(""));
         assert!(!is_valid(

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use nomadd_client::servers::ServerList;
 use nomadd_gossip::hosts::locate;
 
-use super::{DEFAULT_PORT, Membership};
+use super::{DEFAULT_PORT, MembershipState};
 use crate::join;
 
 /// How often the member list is checked while no server responds.
@@ -22,7 +22,7 @@ const MAX_POLLS_BETWEEN_QUERIES: u32 = 16;
 /// How many members are queried at a time.
 const MAX_MEMBERS_PER_QUERY: usize = 32;
 
-pub(super) async fn run(membership: Arc<Membership>, servers: ServerList, region: String) {
+pub(super) async fn run(membership: Arc<MembershipState>, servers: ServerList, region: String) {
     let mut reachable = servers.watch_responding();
     // These addresses have responded as servers, so they are RPC ports and would log the query as garbage.
     let mut rpc_addresses = BTreeSet::new();
@@ -59,7 +59,11 @@ pub(super) async fn run(membership: Arc<Membership>, servers: ServerList, region
 
 /// Queries the configured and saved members. Returns the trusted servers that they advertise, and whether they
 /// advertised any at all.
-async fn query_members(membership: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
+async fn query_members(
+    membership: &MembershipState,
+    region: &str,
+    rpc_addresses: &BTreeSet<String>,
+) -> (Vec<String>, bool) {
     let saved = membership.store.saved();
     let mut addresses = join::resolve_addresses(&saved.join_addresses, DEFAULT_PORT).await.unwrap_or_default();
     addresses.retain(|address| !rpc_addresses.contains(address));

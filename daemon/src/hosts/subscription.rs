@@ -14,7 +14,7 @@ use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reachability, RpcErr
 use nomadd_runtime::Backoff;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Membership;
+use super::MembershipState;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ pub(super) struct Subscriber {
     pub connection: Arc<dyn Connection>,
     pub credentials: NodeCredentials,
     pub network: Network,
-    pub membership: Arc<Membership>,
+    pub membership: Arc<MembershipState>,
     /// Whether to use the credentials that the server pushes. False on an agent whose local server issues them.
     pub accepts_credentials: bool,
 }

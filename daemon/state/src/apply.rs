@@ -39,7 +39,7 @@ use std::sync::Arc;
 use nomadd_model::{Allocation, AllocationId, DeploymentId, NodeId, Time};
 
 use crate::command::Command;
-use crate::event::{Event, EventKind, Payload, Subject};
+use crate::event::{Event, EventKind, EventPayload, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{ApplyResult, Response};
 use crate::state::State;
@@ -122,7 +122,7 @@ impl<'a> Applier<'a> {
     fn apply_command(&mut self, command: Command, depth: usize) -> Response {
         self.event_kind = event_kind_for(&command);
         match command {
-            Command::Noop => self.ok(),
+            Command::Noop => self.ok_response(),
             Command::Batch(commands) if depth < MAX_BATCH_DEPTH => Response::Batch(
                 commands
                     .into_iter()
@@ -150,7 +150,7 @@ impl<'a> Applier<'a> {
             Command::NodeEvents(command) => self.node_events(command),
             Command::EvaluationUpsert(command) => {
                 self.upsert_evaluations(command.evaluations);
-                self.ok()
+                self.ok_response()
             }
             Command::EvaluationDelete(command) => self.evaluation_delete(&command),
             Command::AllocationClientUpdate(command) => self.apply_client_updates(command),
@@ -219,7 +219,7 @@ impl<'a> Applier<'a> {
             .for_each(|event| event.payload = event.payload.take().or_else(|| event_payload(state, event)));
         self.node_updates.sort_unstable();
         self.node_updates.dedup();
-        ApplyResult { response, changes: self.changed_keys, events: self.events, node_updates: self.node_updates }
+        ApplyResult { response, changes: self.changed_keys, events: self.events, node_notifications: self.node_updates }
     }
 
     /// Recomputes the statuses of touched jobs, unblocks the jobs that depend on them, and drops each job record
@@ -230,15 +230,15 @@ impl<'a> Applier<'a> {
             if status_changed && !touched.job {
                 // A new version already has an event, which will show the job's final status.
                 let kind = self.event_kind.unwrap_or(EventKind::EvaluationUpdated);
-                self.emit_event(kind, Subject::Job(key.clone()));
+                self.emit_event(kind, EventSubject::Job(key.clone()));
             }
             if status_changed || touched.job {
                 self.mark_table_changed(Table::Jobs);
                 self.mark_key_changed(WatchKey::Job(key.clone()));
             }
             if touched.summary {
-                self.mark_table_changed(Table::Summaries);
-                self.mark_key_changed(WatchKey::Summary(key.clone()));
+                self.mark_table_changed(Table::JobSummaries);
+                self.mark_key_changed(WatchKey::JobSummary(key.clone()));
             }
             if touched.allocations {
                 self.mark_table_changed(Table::Allocations);
@@ -265,7 +265,7 @@ impl<'a> Applier<'a> {
         self.node_updates.reserve(allocations);
         self.changed_keys.reserve(2 * allocations);
     }
-    pub(crate) fn ok(&self) -> Response {
+    pub(crate) fn ok_response(&self) -> Response {
         Response::Ok { index: self.index }
     }
     pub(crate) fn mark_table_changed(&mut self, table: Table) {
@@ -274,11 +274,13 @@ impl<'a> Applier<'a> {
     pub(crate) fn mark_key_changed(&mut self, key: WatchKey) {
         self.changed_keys.push(key);
     }
-    pub(crate) fn emit_event(&mut self, kind: EventKind, subject: Subject) {
+    pub(crate) fn emit_event(&mut self, kind: EventKind, subject: EventSubject) {
         let kind = self.event_kind.unwrap_or(kind);
         let payload = match &subject {
-            Subject::Deployment(id) if !self.deployments_with_event.insert(*id) => return,
-            Subject::Allocation(id) => self.last_written.take_if(|latest| latest.id == *id).map(Payload::Allocation),
+            EventSubject::Deployment(id) if !self.deployments_with_event.insert(*id) => return,
+            EventSubject::Allocation(id) => {
+                self.last_written.take_if(|allocation| allocation.id == *id).map(EventPayload::Allocation)
+            }
             _ => None,
         };
         self.events.push(Event { kind, subject, payload });
@@ -288,35 +290,35 @@ impl<'a> Applier<'a> {
         self.node_updates.push((node, id));
     }
     /// Records an event with an explicit payload, for an object that is no longer stored.
-    pub(crate) fn emit_event_with_payload(&mut self, kind: EventKind, subject: Subject, payload: Payload) {
+    pub(crate) fn emit_event_with_payload(&mut self, kind: EventKind, subject: EventSubject, payload: EventPayload) {
         self.events.push(Event { kind, subject, payload: Some(payload) });
     }
     /// Remembers the allocation that was just written, for its event.
-    pub(crate) fn record_written(&mut self, allocation: &Arc<Allocation>) {
+    pub(crate) fn remember_written_allocation(&mut self, allocation: &Arc<Allocation>) {
         self.last_written = Some(Arc::clone(allocation));
     }
     /// Marks a job as touched.
-    pub(crate) fn touch_job(&mut self, key: &NamespacedKey) -> &mut JobChanges {
+    pub(crate) fn mark_job_changed(&mut self, key: &NamespacedKey) -> &mut JobChanges {
         self.touched_jobs.entry(key.clone()).or_default()
     }
 }
 
 /// The object of an event in its state after the command.
-fn event_payload(state: &State, event: &Event) -> Option<Payload> {
+fn event_payload(state: &State, event: &Event) -> Option<EventPayload> {
     Some(match &event.subject {
-        Subject::Job(key) => Payload::Job(state.job(&key.namespace, &key.id)?.clone()),
-        Subject::DeletedJob(job) => Payload::Job(job.clone()),
-        Subject::Node(id) => Payload::Node(state.node(*id)?.clone()),
-        Subject::DeletedNode(node) => Payload::Node(node.clone()),
-        Subject::NodePool(name) => Payload::NodePool(state.node_pool(name)?.clone()),
-        Subject::Allocation(id) => Payload::Allocation(state.allocation(*id)?.clone()),
-        Subject::Evaluation(id) => Payload::Evaluation(state.evaluation(*id)?.clone()),
-        Subject::Deployment(id) => Payload::Deployment(state.deployment(*id)?.clone()),
+        EventSubject::Job(key) => EventPayload::Job(state.job(&key.namespace, &key.id)?.clone()),
+        EventSubject::DeletedJob(job) => EventPayload::Job(job.clone()),
+        EventSubject::Node(id) => EventPayload::Node(state.node(*id)?.clone()),
+        EventSubject::DeletedNode(node) => EventPayload::Node(node.clone()),
+        EventSubject::NodePool(name) => EventPayload::NodePool(state.node_pool(name)?.clone()),
+        EventSubject::Allocation(id) => EventPayload::Allocation(state.allocation(*id)?.clone()),
+        EventSubject::Evaluation(id) => EventPayload::Evaluation(state.evaluation(*id)?.clone()),
+        EventSubject::Deployment(id) => EventPayload::Deployment(state.deployment(*id)?.clone()),
         // These events are emitted with their payload.
-        Subject::Service(_)
-        | Subject::Variable(_)
-        | Subject::CsiVolume(_)
-        | Subject::HostVolume(_)
-        | Subject::Acl(..) => return None,
+        EventSubject::Service(_)
+        | EventSubject::Variable(_)
+        | EventSubject::CsiVolume(_)
+        | EventSubject::HostVolume(_)
+        | EventSubject::Acl(..) => return None,
     })
 }

@@ -11,7 +11,7 @@ use crate::state::State;
 use crate::table::csi::StoredCsiVolume;
 
 /// How long a node must be unreachable before a controller detaches a volume from it.
-pub const FENCE_GRACE: Duration = Duration::from_secs(120);
+pub const UNREACHABLE_DETACH_DELAY: Duration = Duration::from_secs(120);
 
 const MULTI_WRITER: &str = "multi-node-multi-writer";
 
@@ -173,15 +173,15 @@ fn fencing_action(
     let free = ReleaseAction::Commit(ReleaseStep::Free);
     let force_after = Some(volume.volume.force_detach_after).filter(|delay| delay.as_nanos() > 0);
     let fencing = match (can_detach, is_safe_to_share) {
-        (true, _) => Some((FENCE_GRACE, ReleaseAction::DetachController)),
-        (false, true) => Some((FENCE_GRACE, free)),
+        (true, _) => Some((UNREACHABLE_DETACH_DELAY, ReleaseAction::DetachController)),
+        (false, true) => Some((UNREACHABLE_DETACH_DELAY, free)),
         (false, false) => None,
     };
     let (delay, action) = match (force_after, fencing) {
         // A volume with `force_detach_after` is detached first where possible, and freed regardless once that has
         // failed.
         (Some(delay), _) if can_detach && claim.error.is_empty() => {
-            (Duration(delay.as_nanos().min(FENCE_GRACE.as_nanos())), ReleaseAction::DetachController)
+            (Duration(delay.as_nanos().min(UNREACHABLE_DETACH_DELAY.as_nanos())), ReleaseAction::DetachController)
         }
         (Some(delay), Some(fencing)) if now.since(since).as_nanos() < delay.as_nanos() => {
             if fencing.0.as_nanos() < delay.as_nanos() { fencing } else { (delay, free) }

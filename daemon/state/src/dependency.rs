@@ -100,14 +100,14 @@ impl<'a> DependencyEvaluator<'a> {
         if job.stop {
             return Verdict::waiting("the job is stopped");
         }
-        if crate::is_parent(job) {
+        if crate::is_parent_job(job) {
             return Verdict::waiting("the job is periodic or parameterized and has no allocations of its own");
         }
         let groups = self.progress.entry((namespace.clone(), job.id.clone()));
         let total = groups.or_insert_with(|| Progress::by_group(state, job)).values().copied().sum::<Progress>();
         let verdict = total.verdict(dependency.condition);
         if verdict.state == DependencyState::Waiting && !state.failed_groups(namespace, &job.id).is_empty() {
-            return Verdict::skipped();
+            return Verdict::transitively_failed();
         }
         verdict
     }
@@ -132,7 +132,7 @@ fn propagate_failures(gates: &mut DependencyGates, group_progress: &BTreeMap<Sha
         }
         for position in waiters.remove(&group).unwrap_or_default() {
             let Some(status) = gates.statuses.get_mut(position) else { continue };
-            Verdict { state: status.state, description: status.description } = Verdict::skipped();
+            Verdict { state: status.state, description: status.description } = Verdict::transitively_failed();
             let waiter = status.group.clone();
             gates.close(&waiter, DependencyState::Failed);
             failed.push(waiter);

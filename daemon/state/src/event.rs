@@ -76,7 +76,7 @@ string_enum! {
 
 /// The object that an event is about. It is used to look up the payload, so deleted objects are carried inline.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Subject {
+pub enum EventSubject {
     /// A stored job.
     Job(NamespacedKey),
     /// A job as it was when it was deleted.
@@ -107,7 +107,7 @@ pub enum Subject {
 
 /// The object of an event, as it was after the command.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Payload {
+pub enum EventPayload {
     /// A job.
     Job(Arc<Job>),
     /// A node.
@@ -143,73 +143,79 @@ pub struct Event {
     /// Its type.
     pub kind: EventKind,
     /// The object that it is about.
-    pub subject: Subject,
+    pub subject: EventSubject,
     /// The object's contents, or `None` if the same command removed it again.
-    pub payload: Option<Payload>,
+    pub payload: Option<EventPayload>,
 }
 
 impl Event {
     /// The topic of the subject.
     pub const fn topic(&self) -> Topic {
         match self.subject {
-            Subject::Job(_) | Subject::DeletedJob(_) => Topic::Job,
-            Subject::Node(_) | Subject::DeletedNode(_) => Topic::Node,
-            Subject::NodePool(_) => Topic::NodePool,
-            Subject::Allocation(_) => Topic::Allocation,
-            Subject::Evaluation(_) => Topic::Evaluation,
-            Subject::Deployment(_) => Topic::Deployment,
-            Subject::Service(_) => Topic::Service,
-            Subject::Variable(_) => Topic::Variable,
-            Subject::CsiVolume(_) => Topic::CsiVolume,
-            Subject::HostVolume(_) => Topic::HostVolume,
-            Subject::Acl(topic, _) => topic,
+            EventSubject::Job(_) | EventSubject::DeletedJob(_) => Topic::Job,
+            EventSubject::Node(_) | EventSubject::DeletedNode(_) => Topic::Node,
+            EventSubject::NodePool(_) => Topic::NodePool,
+            EventSubject::Allocation(_) => Topic::Allocation,
+            EventSubject::Evaluation(_) => Topic::Evaluation,
+            EventSubject::Deployment(_) => Topic::Deployment,
+            EventSubject::Service(_) => Topic::Service,
+            EventSubject::Variable(_) => Topic::Variable,
+            EventSubject::CsiVolume(_) => Topic::CsiVolume,
+            EventSubject::HostVolume(_) => Topic::HostVolume,
+            EventSubject::Acl(topic, _) => topic,
         }
     }
     /// The key that subscribers filter by.
     pub fn key(&self) -> String {
         match &self.subject {
-            Subject::Job(key) | Subject::Variable(key) | Subject::CsiVolume(key) | Subject::HostVolume(key) => {
-                key.id.to_string()
-            }
-            Subject::DeletedJob(job) => job.id.to_string(),
-            Subject::Node(id) => id.to_string(),
-            Subject::DeletedNode(node) => node.id.to_string(),
-            Subject::NodePool(name) | Subject::Service(name) | Subject::Acl(_, name) => name.to_string(),
-            Subject::Allocation(id) => id.to_string(),
-            Subject::Evaluation(id) => id.to_string(),
-            Subject::Deployment(id) => id.to_string(),
+            EventSubject::Job(key)
+            | EventSubject::Variable(key)
+            | EventSubject::CsiVolume(key)
+            | EventSubject::HostVolume(key) => key.id.to_string(),
+            EventSubject::DeletedJob(job) => job.id.to_string(),
+            EventSubject::Node(id) => id.to_string(),
+            EventSubject::DeletedNode(node) => node.id.to_string(),
+            EventSubject::NodePool(name) | EventSubject::Service(name) | EventSubject::Acl(_, name) => name.to_string(),
+            EventSubject::Allocation(id) => id.to_string(),
+            EventSubject::Evaluation(id) => id.to_string(),
+            EventSubject::Deployment(id) => id.to_string(),
         }
     }
     /// Whether the object was deleted, in which case the payload is its last state.
     pub const fn is_deletion(&self) -> bool {
-        matches!(self.subject, Subject::DeletedJob(_) | Subject::DeletedNode(_))
+        matches!(self.subject, EventSubject::DeletedJob(_) | EventSubject::DeletedNode(_))
     }
     /// The additional filter keys that Nomad defines for the object, if any.
     pub fn filter_keys(&self) -> Option<Vec<String>> {
         let id_or_empty = |id: DeploymentId| if id.is_none() { String::new() } else { id.to_string() };
         match self.payload.as_ref()? {
-            Payload::Allocation(found) => Some(vec![found.job_id.to_string(), id_or_empty(found.deployment_id)]),
-            Payload::Evaluation(found) => Some(vec![found.job_id.to_string(), id_or_empty(found.deployment_id)]),
-            Payload::Deployment(found) => Some(vec![found.job_id.to_string()]),
-            Payload::Service(found) => Some(vec![found.job_id.to_string(), found.name.to_string()]),
-            Payload::CsiVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
-            Payload::HostVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
-            Payload::Acl(object) => object.filter_keys(),
-            Payload::Job(_) | Payload::Node(_) | Payload::NodePool(_) | Payload::Variable { .. } => None,
+            EventPayload::Allocation(found) => Some(vec![found.job_id.to_string(), id_or_empty(found.deployment_id)]),
+            EventPayload::Evaluation(found) => Some(vec![found.job_id.to_string(), id_or_empty(found.deployment_id)]),
+            EventPayload::Deployment(found) => Some(vec![found.job_id.to_string()]),
+            EventPayload::Service(found) => Some(vec![found.job_id.to_string(), found.name.to_string()]),
+            EventPayload::CsiVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
+            EventPayload::HostVolume(found) => {
+                Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()])
+            }
+            EventPayload::Acl(object) => object.filter_keys(),
+            EventPayload::Job(_)
+            | EventPayload::Node(_)
+            | EventPayload::NodePool(_)
+            | EventPayload::Variable { .. } => None,
         }
     }
     /// The object's namespace, or empty if it has none.
     pub fn namespace(&self) -> &str {
         match &self.payload {
-            Some(Payload::Allocation(found)) => &found.namespace,
-            Some(Payload::Evaluation(found)) => &found.namespace,
-            Some(Payload::Deployment(found)) => &found.namespace,
-            Some(Payload::Job(found)) => &found.namespace,
-            Some(Payload::Service(found)) => &found.namespace,
-            Some(Payload::Variable { meta, .. }) => &meta.namespace,
-            Some(Payload::CsiVolume(found)) => &found.namespace,
-            Some(Payload::HostVolume(found)) => &found.namespace,
-            Some(Payload::Node(_) | Payload::NodePool(_) | Payload::Acl(_)) | None => "",
+            Some(EventPayload::Allocation(found)) => &found.namespace,
+            Some(EventPayload::Evaluation(found)) => &found.namespace,
+            Some(EventPayload::Deployment(found)) => &found.namespace,
+            Some(EventPayload::Job(found)) => &found.namespace,
+            Some(EventPayload::Service(found)) => &found.namespace,
+            Some(EventPayload::Variable { meta, .. }) => &meta.namespace,
+            Some(EventPayload::CsiVolume(found)) => &found.namespace,
+            Some(EventPayload::HostVolume(found)) => &found.namespace,
+            Some(EventPayload::Node(_) | EventPayload::NodePool(_) | EventPayload::Acl(_)) | None => "",
         }
     }
 }

@@ -5,11 +5,11 @@ use nomadd_model::{
 };
 
 /// The number of attempts retained in the history when attempts are unlimited.
-const MAX_EVENTS: usize = 5;
+const MAX_RETAINED_ATTEMPTS: usize = 5;
 /// An allocation that is due within this window is rescheduled immediately.
-pub const IMMEDIATE_WINDOW: Duration = Duration::from_secs(1);
+pub const IMMEDIATE_RESCHEDULE_WINDOW: Duration = Duration::from_secs(1);
 /// Reschedules that are due within this window share one follow-up evaluation.
-pub const BATCH_WINDOW: Duration = Duration::from_secs(5);
+pub const FOLLOW_UP_MERGE_WINDOW: Duration = Duration::from_secs(5);
 
 /// The failure time: when the last task finished, or else the allocation's last modification.
 pub fn failed_at(allocation: &Allocation) -> Time {
@@ -86,7 +86,10 @@ pub fn next_tracker(policy: Option<&ReschedulePolicy>, previous: &Allocation, no
             .filter(|event| policy.interval.0 > 0 && now.since(Time(event.reschedule_time)) <= policy.interval)
             .cloned()
             .collect(),
-        _ => previous_events.get(previous_events.len().saturating_sub(MAX_EVENTS)..).unwrap_or_default().to_vec(),
+        _ => previous_events
+            .get(previous_events.len().saturating_sub(MAX_RETAINED_ATTEMPTS)..)
+            .unwrap_or_default()
+            .to_vec(),
     };
     events.push(RescheduleEvent {
         delay: policy.map(|policy| next_delay(policy, previous)).unwrap_or_default(),

@@ -16,7 +16,7 @@ pub struct ApplyResult {
     /// The events for the event stream, in order.
     pub events: Vec<Event>,
     /// The allocations that servers changed or removed, with the nodes to notify. Client updates are not included.
-    pub node_updates: Vec<(NodeId, AllocationId)>,
+    pub node_notifications: Vec<(NodeId, AllocationId)>,
 }
 
 /// The response to a command.

@@ -70,7 +70,7 @@ api_struct! {
 
     /// A job record. Its counts are recomputed from the frames that follow. `pinned` holds the versions that are kept
     /// only because allocations refer to them, `tracked_versions` is the number of versions to retain, and
-    /// `has_history` says that the job has ever had an evaluation or allocation.
+    /// `was_ever_scheduled` says that the job has ever had an evaluation or allocation.
     pub struct StoredJob {
         pub key: NamespacedKey = "Key",
         pub record_id: u64 = "Number",
@@ -80,11 +80,11 @@ api_struct! {
         pub summary: Option<Arc<JobSummary>> = "Summary",
         pub submissions: BTreeMap<u64, Arc<JobSubmission>> = "Submissions",
         pub scaling: BTreeMap<SharedStr, Arc<Vec<ScalingEvent>>> = "Scaling",
-        pub has_history: bool = "HasHistory",
+        pub was_ever_scheduled: bool = "HasHistory",
         pub last_plan_index: u64 = "LastPlanIndex",
         pub tracked_versions: u64 = "TrackedVersions",
         pub last_launch: Time = "LastLaunch",
-        pub failed_groups: Vec<SharedStr> = "FailedGroups",
+        pub dependency_failed_groups: Vec<SharedStr> = "FailedGroups",
     }
 
     /// An allocation of the preceding job. Shared parts are referenced by a 1-based position; 0 means none. `released`

@@ -19,7 +19,7 @@ use crate::root_key::RootKey;
 use crate::table::acl::AclTables;
 use crate::table::children::{DispatchTokenKey, dispatch_token_key};
 use crate::table::csi::StoredCsiVolume;
-use crate::table::host_volumes::{StickyKey, StoredHostVolume};
+use crate::table::host_volumes::{StickyClaimKey, StoredHostVolume};
 use crate::table::jobs::JobRecord;
 use crate::table::kv::StoredKv;
 use crate::table::nodes::NodeRecord;
@@ -37,14 +37,14 @@ pub struct State {
     /// The ID that the next job record gets. Secondary indexes refer to jobs by record ID.
     pub(crate) next_record_id: u64,
     pub(crate) jobs: OrdMap<NamespacedKey, Arc<JobRecord>>,
-    pub(crate) children: OrdSet<(NamespacedKey, NamespacedKey)>,
+    pub(crate) child_jobs: OrdSet<(NamespacedKey, NamespacedKey)>,
     pub(crate) dispatch_tokens: OrdSet<DispatchTokenKey>,
     /// A job, and an unfinished job that depends on it.
     pub(crate) dependents: OrdSet<(NamespacedKey, NamespacedKey)>,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRecord>>,
     /// The sequence number of each node's newest batch of allocation updates. It is separate from the node records
     /// because it changes often and must not wake node watchers.
-    pub(crate) update_sequences: OrdMap<NodeId, u64>,
+    pub(crate) allocation_update_sequences: OrdMap<NodeId, u64>,
     pub(crate) allocations: OrdMap<AllocationId, Arc<Allocation>>,
     pub(crate) allocations_by_job: OrdSet<(u64, AllocationId)>,
     /// One set per node, so that a plan for a thousand nodes copies a few small leaves rather than paths through a tree
@@ -64,7 +64,7 @@ pub struct State {
     pub(crate) scheduler_configuration: Arc<SchedulerConfiguration>,
     pub(crate) autopilot_configuration: Option<Arc<AutopilotConfiguration>>,
     pub(crate) root_keys: OrdMap<KeyId, Arc<RootKey>>,
-    pub(crate) cluster: Option<Arc<ClusterIdSet>>,
+    pub(crate) cluster_identity: Option<Arc<ClusterIdSet>>,
     pub(crate) command_set: CommandSet,
     /// The index at which the cluster reached the second command set.
     pub(crate) command_set_2_index: u64,
@@ -77,7 +77,7 @@ pub struct State {
     pub(crate) csi_volumes_by_node: OrdSet<(NodeId, NamespacedKey)>,
     pub(crate) host_volumes: OrdMap<NamespacedKey, Arc<StoredHostVolume>>,
     pub(crate) host_volumes_by_name: OrdMap<(SharedStr, NodeId), NamespacedKey>,
-    pub(crate) sticky_claims: OrdMap<StickyKey, Arc<TaskGroupHostVolumeClaim>>,
+    pub(crate) sticky_claims: OrdMap<StickyClaimKey, Arc<TaskGroupHostVolumeClaim>>,
     pub(crate) acl: AclTables,
     pub(crate) kv: OrdMap<SharedStr, Arc<StoredKv>>,
 }
@@ -92,12 +92,12 @@ impl State {
             table_indexes: [0; Table::ALL.len()],
             next_record_id: 1,
             jobs: OrdMap::new(),
-            children: OrdSet::new(),
+            child_jobs: OrdSet::new(),
             dispatch_tokens: OrdSet::new(),
             dependents: OrdSet::new(),
             nodes: OrdMap::new(),
             allocations: OrdMap::new(),
-            update_sequences: OrdMap::new(),
+            allocation_update_sequences: OrdMap::new(),
             allocations_by_job: OrdSet::new(),
             allocations_by_node: OrdMap::new(),
             allocations_by_evaluation: OrdSet::new(),
@@ -112,7 +112,7 @@ impl State {
             scheduler_configuration: Arc::default(),
             autopilot_configuration: None,
             root_keys: OrdMap::new(),
-            cluster: None,
+            cluster_identity: None,
             command_set: CommandSet::FIRST,
             command_set_2_index: 0,
             rehearsal_note: SharedStr::default(),
@@ -156,7 +156,7 @@ impl State {
     /// A lower bound for all table indexes: the index of the last snapshot restore. It matters for tables that are
     /// written only once.
     pub fn min_table_index(&self) -> u64 {
-        self.table_indexes.into_iter().take(Table::FIRST_SET_COUNT).min().unwrap_or(0)
+        self.table_indexes.into_iter().take(Table::FIRST_COMMAND_SET_TABLES).min().unwrap_or(0)
     }
 
     /// Replaces another state at a log entry. Indexes continue above those of both states, so every watcher of the old
@@ -166,7 +166,7 @@ impl State {
         self.index_offset = self.index - log_index;
         // Tables of later command sets are covered by `min_table_index`, so that a snapshot of the first command set
         // never lists them.
-        self.table_indexes[..Table::FIRST_SET_COUNT].fill(self.index);
+        self.table_indexes[..Table::FIRST_COMMAND_SET_TABLES].fill(self.index);
     }
 }
 

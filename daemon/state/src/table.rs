@@ -19,7 +19,7 @@ use imbl::OrdMap;
 use crate::key::NamespacedKey;
 
 /// The rows of a namespace whose ID starts with a prefix, by ID.
-pub(crate) fn by_prefix<'a, T>(
+pub(crate) fn rows_by_id_prefix<'a, T>(
     table: &'a OrdMap<NamespacedKey, T>,
     namespace: &str,
     prefix: &str,

@@ -197,9 +197,9 @@ pub struct NodeUsage {
     pub memory_max_mb: i64,
     /// MB.
     pub disk_mb: i64,
-    cores: Vec<(u16, u32)>,
-    ports: BTreeMap<SharedStr, Vec<(u16, u32)>>,
-    devices: BTreeMap<DeviceKey, BTreeMap<String, u32>>,
+    core_use_counts: Vec<(u16, u32)>,
+    port_use_counts: BTreeMap<SharedStr, Vec<(u16, u32)>>,
+    device_use_counts: BTreeMap<DeviceKey, BTreeMap<String, u32>>,
 }
 
 /// The exhausted dimension, with Nomad's names.
@@ -270,16 +270,16 @@ impl NodeUsage {
         self.memory_mb = self.memory_mb.saturating_add(footprint.memory_mb);
         self.memory_max_mb = self.memory_max_mb.saturating_add(footprint.memory_max_mb);
         self.disk_mb = self.disk_mb.saturating_add(footprint.disk_mb);
-        footprint.cores.iter().for_each(|core| add(&mut self.cores, *core));
+        footprint.cores.iter().for_each(|core| add(&mut self.core_use_counts, *core));
         for port in &footprint.ports {
-            if let Some(ports) = self.ports.get_mut(&port.address) {
+            if let Some(ports) = self.port_use_counts.get_mut(&port.address) {
                 add(ports, port.port);
             } else {
-                self.ports.insert(port.address.clone(), vec![(port.port, 1)]);
+                self.port_use_counts.insert(port.address.clone(), vec![(port.port, 1)]);
             }
         }
         for (key, id) in &footprint.devices {
-            *self.devices.entry(key.clone()).or_default().entry(id.clone()).or_default() += 1;
+            *self.device_use_counts.entry(key.clone()).or_default().entry(id.clone()).or_default() += 1;
         }
     }
 
@@ -290,17 +290,17 @@ impl NodeUsage {
         self.memory_mb = self.memory_mb.saturating_sub(footprint.memory_mb);
         self.memory_max_mb = self.memory_max_mb.saturating_sub(footprint.memory_max_mb);
         self.disk_mb = self.disk_mb.saturating_sub(footprint.disk_mb);
-        footprint.cores.iter().for_each(|core| subtract(&mut self.cores, *core));
+        footprint.cores.iter().for_each(|core| subtract(&mut self.core_use_counts, *core));
         for port in &footprint.ports {
-            if let Some(ports) = self.ports.get_mut(&port.address) {
+            if let Some(ports) = self.port_use_counts.get_mut(&port.address) {
                 subtract(ports, port.port);
                 if ports.is_empty() {
-                    self.ports.remove(&port.address);
+                    self.port_use_counts.remove(&port.address);
                 }
             }
         }
         for (key, id) in &footprint.devices {
-            let Some(group) = self.devices.get_mut(key) else { continue };
+            let Some(group) = self.device_use_counts.get_mut(key) else { continue };
             if let Some(count) = group.get_mut(id) {
                 *count -= 1;
                 if *count == 0 {
@@ -308,7 +308,7 @@ impl NodeUsage {
                 }
             }
             if group.is_empty() {
-                self.devices.remove(key);
+                self.device_use_counts.remove(key);
             }
         }
     }
@@ -316,7 +316,8 @@ impl NodeUsage {
     /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
     pub fn check_fit(&self, capacity: &Capacity, extra: &ComparableResources) -> Result<(), FitError> {
         let has_duplicate = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
-        let is_free = |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.cores, *core) == 0;
+        let is_free =
+            |core: &u16| capacity.cores.binary_search(core).is_ok() && use_count(&self.core_use_counts, *core) == 0;
         if !extra.cores.iter().all(is_free) || has_duplicate(&extra.cores) {
             return Err(FitError::Cores);
         }
@@ -335,7 +336,7 @@ impl NodeUsage {
         }
         for (position, (key, id)) in extra.devices.iter().enumerate() {
             let exists = capacity.devices.get(key).is_some_and(|group| group.contains(id));
-            let taken = self.devices.get(key).is_some_and(|group| group.contains_key(id));
+            let taken = self.device_use_counts.get(key).is_some_and(|group| group.contains_key(id));
             if !exists || taken || extra.devices[..position].iter().any(|earlier| earlier == &extra.devices[position]) {
                 return Err(FitError::Devices);
             }
@@ -353,33 +354,33 @@ impl NodeUsage {
 
     /// Whether two allocations hold the same core, port or device.
     pub fn has_collision(&self) -> bool {
-        self.cores.iter().any(|entry| entry.1 > 1)
-            || self.ports.values().flatten().any(|entry| entry.1 > 1)
-            || self.devices.values().flat_map(BTreeMap::values).any(|count| *count > 1)
+        self.core_use_counts.iter().any(|entry| entry.1 > 1)
+            || self.port_use_counts.values().flatten().any(|entry| entry.1 > 1)
+            || self.device_use_counts.values().flat_map(BTreeMap::values).any(|count| *count > 1)
     }
     /// How many allocations hold a port of an address.
     pub fn port_use_count(&self, address: &str, port: u16) -> u32 {
-        self.ports.get(address).map_or(0, |ports| use_count(ports, port))
+        self.port_use_counts.get(address).map_or(0, |ports| use_count(ports, port))
     }
     /// All held ports of an address, ascending.
     pub fn ports_on_address(&self, address: &str) -> impl Iterator<Item = u16> {
-        self.ports.get(address).into_iter().flatten().map(|entry| entry.0)
+        self.port_use_counts.get(address).into_iter().flatten().map(|entry| entry.0)
     }
     /// All addresses with held ports.
     pub fn addresses(&self) -> impl Iterator<Item = &SharedStr> {
-        self.ports.keys()
+        self.port_use_counts.keys()
     }
     /// Whether a core is reserved by an allocation.
     pub fn is_core_reserved(&self, core: u16) -> bool {
-        use_count(&self.cores, core) > 0
+        use_count(&self.core_use_counts, core) > 0
     }
     /// All cores that allocations reserve, ascending.
     pub fn cores(&self) -> impl Iterator<Item = u16> {
-        self.cores.iter().map(|entry| entry.0)
+        self.core_use_counts.iter().map(|entry| entry.0)
     }
     /// Whether an instance of a device is held.
     pub fn is_device_in_use(&self, key: &DeviceKey, id: &str) -> bool {
-        self.devices.get(key).is_some_and(|group| group.contains_key(id))
+        self.device_use_counts.get(key).is_some_and(|group| group.contains_key(id))
     }
 }
 

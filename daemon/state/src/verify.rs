@@ -28,7 +28,7 @@ impl State {
         self.verify_services(&mut problems);
         self.verify_variables(&mut problems);
         self.verify_volumes(&mut problems);
-        if self.acl.secrets != self.acl_tokens().map(|token| secret_index_key(token)).collect::<OrdSet<(_, _)>>() {
+        if self.acl.secret_index != self.acl_tokens().map(|token| secret_index_key(token)).collect::<OrdSet<(_, _)>>() {
             problems.push("the index of ACL tokens by secret differs from the tokens".to_owned());
         }
         for entry in self.kv.values().filter(|entry| self.root_key(entry.value.key_id).is_none()) {
@@ -103,15 +103,15 @@ impl State {
             let blocked =
                 evaluations.iter().filter(|evaluation| evaluation.status == EvaluationStatus::Blocked).count();
             let active = deployments.iter().filter(|deployment| deployment.status.is_active()).count();
-            let referring_allocations: u32 = record.pins.values().map(|pin| pin.allocations).sum();
+            let referring_allocations: u32 = record.pins.values().map(|pin| pin.allocation_count).sum();
             for (label, count, recorded) in [
-                ("allocations", allocations.len(), record.allocations),
+                ("allocations", allocations.len(), record.allocation_count),
                 ("referring allocations", allocations.len(), referring_allocations),
                 ("live allocations", live, record.live_allocations),
-                ("evaluations", evaluations.len(), record.evaluations),
+                ("evaluations", evaluations.len(), record.evaluation_count),
                 ("live evaluations", pending, record.live_evaluations),
                 ("blocked evaluations", blocked, record.blocked_evaluations),
-                ("deployments", deployments.len(), record.deployments),
+                ("deployments", deployments.len(), record.deployment_count),
                 ("active deployments", active, record.active_deployments),
             ] {
                 if count != recorded as usize {

@@ -39,7 +39,7 @@ impl StoredCsiVolume {
         volume
     }
 
-    fn with_plugin(&self, plugin: Option<&CSIPlugin>) -> CSIVolume {
+    fn to_api_with_plugin(&self, plugin: Option<&CSIPlugin>) -> CSIVolume {
         let mut volume = self.to_api();
         if let Some(plugin) = plugin {
             volume.provider.clone_from(&plugin.provider);
@@ -159,7 +159,7 @@ impl State {
 
     /// A CSI volume with its plugin's health, its claims and their allocations.
     pub fn csi_volume_view(&self, stored: &StoredCsiVolume) -> CSIVolume {
-        let mut volume = stored.with_plugin(self.csi_plugins().get(&stored.volume.plugin_id));
+        let mut volume = stored.to_api_with_plugin(self.csi_plugins().get(&stored.volume.plugin_id));
         let holders = stored.claims.iter().filter_map(|claim| self.allocation(claim.alloc_id));
         volume.allocations = holders.map(|allocation| self.allocation_stub(allocation)).collect();
         volume
@@ -171,7 +171,7 @@ impl State {
         stored: &StoredCsiVolume,
         plugins: &BTreeMap<String, CSIPlugin>,
     ) -> CSIVolumeListStub {
-        let volume = stored.with_plugin(plugins.get(&stored.volume.plugin_id));
+        let volume = stored.to_api_with_plugin(plugins.get(&stored.volume.plugin_id));
         CSIVolumeListStub {
             access_mode: volume.access_mode,
             attachment_mode: volume.attachment_mode,

@@ -14,7 +14,7 @@ pub enum Table {
     /// Jobs and their versions.
     Jobs,
     /// Summaries of jobs.
-    Summaries,
+    JobSummaries,
     /// Scaling events and policies.
     Scaling,
     /// Nodes.
@@ -65,7 +65,7 @@ impl Table {
     /// Every table, in order.
     pub const ALL: [Self; 24] = [
         Self::Jobs,
-        Self::Summaries,
+        Self::JobSummaries,
         Self::Scaling,
         Self::Nodes,
         Self::Allocations,
@@ -91,13 +91,13 @@ impl Table {
     ];
 
     /// The number of tables in the first command set.
-    pub(crate) const FIRST_SET_COUNT: usize = 12;
+    pub(crate) const FIRST_COMMAND_SET_TABLES: usize = 12;
 
     /// The name of the table; snapshots refer to it.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Jobs => "jobs",
-            Self::Summaries => "job_summary",
+            Self::JobSummaries => "job_summary",
             Self::Scaling => "scaling",
             Self::Nodes => "nodes",
             Self::Allocations => "allocs",
@@ -138,7 +138,7 @@ pub enum WatchKey {
     /// The deployments of a job.
     JobDeployments(NamespacedKey),
     /// The summary of a job.
-    Summary(NamespacedKey),
+    JobSummary(NamespacedKey),
     /// A node.
     Node(NodeId),
     /// The allocations of a node.

@@ -152,7 +152,7 @@ impl TestCluster {
     }
 }
 
-fn assert_round_trip(state: &State) {
+fn assert_snapshot_round_trip(state: &State) {
     let mut bytes = Vec::new();
     snapshot::write(state, &mut bytes).unwrap();
     assert_eq!(snapshot::read(bytes.as_slice()).unwrap(), *state);
@@ -513,7 +513,7 @@ fn events_use_the_command_kind_and_carry_the_resulting_object() {
     let placed = applied.events.iter().find(|event| event.topic() == Topic::Allocation).unwrap();
     assert_eq!(placed.kind, EventKind::PlanResult);
     let id = allocation_id(1);
-    assert_eq!(placed.payload, cluster.state.allocation(id).cloned().map(Payload::Allocation));
+    assert_eq!(placed.payload, cluster.state.allocation(id).cloned().map(EventPayload::Allocation));
     assert_eq!(placed.filter_keys().unwrap()[0], "j");
     assert_eq!((placed.namespace(), placed.key()), ("default", id.to_string()));
 
@@ -522,7 +522,7 @@ fn events_use_the_command_kind_and_carry_the_resulting_object() {
     let applied = cluster.apply(Command::NodePoolDelete(NodePoolDelete { names: vec!["gpu".into()] }));
     let [deleted] = applied.events.as_slice() else { panic!("{:?}", applied.events) };
     assert_eq!(deleted.kind, EventKind::NodePoolDeleted);
-    assert!(matches!(&deleted.payload, Some(Payload::NodePool(pool)) if pool.name == "gpu"));
+    assert!(matches!(&deleted.payload, Some(EventPayload::NodePool(pool)) if pool.name == "gpu"));
 }
 
 #[test]
@@ -531,7 +531,7 @@ fn nodes_are_notified_of_server_changes_but_not_their_own_updates() {
     cluster.register_job(2);
     let plan = cluster.plan(&[(2, 10), (1, 10)]);
     let placed = cluster.apply(Command::PlanResults(PlanResults { plans: vec![plan], evaluations: vec![] }));
-    assert_eq!(placed.node_updates, [(NODE, allocation_id(1)), (NODE, allocation_id(2))]);
+    assert_eq!(placed.node_notifications, [(NODE, allocation_id(1)), (NODE, allocation_id(2))]);
     let completed_update = |id| AllocationClientUpdate {
         id: allocation_id(id),
         client_status: ClientStatus::Complete,
@@ -541,25 +541,25 @@ fn nodes_are_notified_of_server_changes_but_not_their_own_updates() {
         updates: vec![completed_update(1)],
         evaluations: vec![],
     }));
-    assert_eq!(reported.node_updates, []);
+    assert_eq!(reported.node_notifications, []);
     let mut stop_plan = cluster.plan(&[]);
     stop_plan.stops = vec![stop(2)];
     let stopped = cluster.apply(Command::PlanResults(PlanResults { plans: vec![stop_plan], evaluations: vec![] }));
-    assert_eq!(stopped.node_updates, [(NODE, allocation_id(2))]);
+    assert_eq!(stopped.node_notifications, [(NODE, allocation_id(2))]);
     // The shutdown delay can be skipped for an allocation that is already stopping.
     let transition = DesiredTransition { no_shutdown_delay: Some(true), ..DesiredTransition::default() };
     let transitions = vec![AllocationTransition { id: allocation_id(2), transition }];
     let skip_delay = AllocationDesiredTransitions { transitions, evaluations: vec![] };
     assert_eq!(
-        cluster.apply(Command::AllocationDesiredTransition(skip_delay)).node_updates,
+        cluster.apply(Command::AllocationDesiredTransition(skip_delay)).node_notifications,
         [(NODE, allocation_id(2))]
     );
     let (namespace, id) = ("default".into(), "j".into());
     let skip_delay = JobDeregister { namespace, id, no_shutdown_delay: true, ..JobDeregister::default() };
-    assert_eq!(cluster.apply(Command::JobDeregister(skip_delay)).node_updates, [(NODE, allocation_id(2))]);
+    assert_eq!(cluster.apply(Command::JobDeregister(skip_delay)).node_notifications, [(NODE, allocation_id(2))]);
     let removed = cluster.apply(Command::EvaluationDelete(EvaluationDelete {
         evaluations: vec![],
         allocations: vec![allocation_id(1)],
     }));
-    assert_eq!(removed.node_updates, [(NODE, allocation_id(1))]);
+    assert_eq!(removed.node_notifications, [(NODE, allocation_id(1))]);
 }

@@ -16,7 +16,7 @@ use nomadd_model::{
 use nomadd_state::{
     AllocationClientUpdate, AllocationClientUpdates, AllocationDesiredTransitions, AllocationTransition, Command,
     DeploymentAllocHealth, DeploymentDelete, DeploymentStatusSet, EvaluationDelete, EvaluationUpsert, JobDelete,
-    JobDeletion, JobDeregister, JobRegister, JobScale, JobStability, NamespacedKey, NodeDeregister, NodeDrainSet,
+    JobDeregister, JobRegister, JobScale, JobStability, JobToDelete, NamespacedKey, NodeDeregister, NodeDrainSet,
     NodeEligibilitySet, NodeRegister, NodeStatusSet, PlanResults, State, snapshot,
 };
 use proptest::prelude::*;
@@ -245,7 +245,7 @@ fn to_command(state: &State, operation: &Operation) -> Command {
             ..JobDeregister::default()
         }),
         Operation::DeleteJob { job } => Command::JobDelete(JobDelete {
-            jobs: vec![JobDeletion {
+            jobs: vec![JobToDelete {
                 key: NamespacedKey { namespace: default_namespace(), id: job_name(job) },
                 modify_index: 0,
             }],

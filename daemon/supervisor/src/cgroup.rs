@@ -16,7 +16,7 @@ use crate::systemd::name;
 
 pub use hierarchy::{ControllerRoot, Hierarchies};
 pub use plan::CgroupPlan;
-pub(crate) use plan::{check_cores, for_override, shares_to_weight};
+pub(crate) use plan::{check_cores, plan_for_override, shares_to_weight};
 
 /// A kernel controller that limits tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -167,7 +167,7 @@ impl Cgroups {
             hierarchies.unified = None;
             hierarchies.unified_unusable_reason = Some(reason);
         }
-        if let Some(root) = hierarchies.cpu_accounting()
+        if let Some(root) = hierarchies.cpu_accounting_root()
             && create_parent(root, &parent).is_err()
         {
             hierarchies.cpuacct = None;
@@ -183,7 +183,7 @@ impl Cgroups {
     }
 
     /// Returns the enforced limits.
-    pub fn enforcement(&self) -> &EnforcedLimits {
+    pub fn enforced_limits(&self) -> &EnforcedLimits {
         &self.enforcement
     }
 
@@ -209,7 +209,7 @@ impl Cgroups {
         cgroup_override: Option<&CgroupOverride>,
     ) -> Result<CgroupPlan, CgroupError> {
         if let Some(cgroup_override) = cgroup_override {
-            return for_override(&self.hierarchies, cgroup_override);
+            return plan_for_override(&self.hierarchies, cgroup_override);
         }
         for root in self.hierarchies.roots() {
             let directory = root.join(&self.parent);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nomadd_runtime::Runtime;
 
-use crate::direct::{Config, DirectSupervisor, SetupError};
+use crate::direct::{DirectSupervisor, SetupError, SupervisorConfig};
 use crate::process::Supervisor;
 use crate::systemd::{self, Systemd, SystemdError};
 
@@ -42,7 +42,7 @@ pub enum ChooseError {
 /// Selects and sets up a supervisor.
 pub async fn choose(
     choice: SupervisorKind,
-    config: &Config,
+    config: &SupervisorConfig,
     runtime: Runtime,
 ) -> Result<Arc<dyn Supervisor>, ChooseError> {
     if let Some(service) = systemd::service_with_private_mounts() {
@@ -53,7 +53,9 @@ pub async fn choose(
             Ok(systemd) => return Ok(Arc::new(systemd)),
             Err(error) if choice == SupervisorKind::Systemd => return Err(ChooseError::Systemd(error)),
             Err(reason @ SystemdError::NotBooted) => tracing::debug!(%reason, "tasks do not run as systemd units"),
-            Err(reason @ SystemdError::NoManager(_)) => tracing::warn!(%reason, "tasks do not run as systemd units"),
+            Err(reason @ SystemdError::NoUserManager(_)) => {
+                tracing::warn!(%reason, "tasks do not run as systemd units")
+            }
             Err(error) => {
                 let reason = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
                 tracing::warn!(%error, reason, "tasks do not run as systemd units, although this host has systemd");

@@ -1,5 +1,5 @@
 //! The agent's connection to one executor (a task's monitor process): sends requests, receives responses and publishes
-//! the task's exit. Each message is a `Record`, a list of keys and values.
+//! the task's exit. Each message is a `KeyValueRecord`, a list of keys and values.
 //!
 //! Each connection is served by one Tokio task, which sleeps until the socket or a request wakes it. If the socket
 //! closes without an exit report, the executor has died. The task's cgroups are then killed from here, and the task
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use nomadd_executor::EXIT_FILE;
 use nomadd_executor::cgroup::KillOutcome;
-use nomadd_executor::record::{Record, RecordError};
-use nomadd_executor::report::{ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, StartReport, loss_from_record};
+use nomadd_executor::record::{KeyValueRecord, RecordError};
+use nomadd_executor::report::{ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, StartReport, log_loss_from_record};
 use nomadd_executor::{cgroup, process};
 use nomadd_model::Time;
 use nomadd_runtime::{Backoff, BlockingPool, Clock};
@@ -35,8 +35,8 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A request and its response channel. The connection adds the request ID.
-pub struct Request {
-    pub record: Record,
+pub struct ExecutorRequest {
+    pub record: KeyValueRecord,
     pub response_tx: oneshot::Sender<Result<(), SignalError>>,
 }
 
@@ -46,7 +46,7 @@ pub enum Parentage {
     /// It is a child, and is reaped here.
     Child,
     /// An earlier agent started it.
-    Adopted,
+    NotChild,
 }
 
 /// Reads records from a connection.
@@ -61,9 +61,9 @@ impl RecordReader {
     }
 
     /// Returns the next record, or `None` at end of file. Cancel-safe.
-    pub async fn next(&mut self) -> io::Result<Option<Record>> {
+    pub async fn next(&mut self) -> io::Result<Option<KeyValueRecord>> {
         loop {
-            let frame = Record::take_frame(&mut self.buffer);
+            let frame = KeyValueRecord::take_frame(&mut self.buffer);
             if let Some(record) = frame.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
                 return Ok(Some(record));
             }
@@ -89,7 +89,7 @@ impl Connection {
     /// Serves requests until the task exits, then publishes its exit status.
     pub async fn run(
         mut self,
-        mut requests: mpsc::Receiver<Request>,
+        mut requests: mpsc::Receiver<ExecutorRequest>,
         exit: watch::Sender<Option<ExitStatus>>,
         warnings: watch::Sender<TaskWarnings>,
     ) {
@@ -101,7 +101,7 @@ impl Connection {
                 record = self.reader.next() => match record {
                     Ok(Some(record)) if record.kind() == "exited" => break ExitReport::from_record(&record).ok(),
                     Ok(Some(record)) if record.kind() == "lost" => {
-                        if let Ok(log_loss) = loss_from_record(&record) {
+                        if let Ok(log_loss) = log_loss_from_record(&record) {
                             warnings.send_modify(|warnings| warnings.log_loss = log_loss);
                         }
                     }
@@ -117,7 +117,7 @@ impl Connection {
                 request = requests.recv(), if requests_open => match request {
                     // All handles are dropped, but the executor must still be reaped.
                     None => requests_open = false,
-                    Some(Request { mut record, response_tx }) => {
+                    Some(ExecutorRequest { mut record, response_tx }) => {
                         next_id += 1;
                         record.push("id", next_id);
                         if self.writer.write_all(&record.encode_frame()).await.is_ok() {
@@ -150,7 +150,7 @@ impl Connection {
     /// the executor as dead.
     async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
-        let recorded = self.blocking_pool.run(move || read_exit(&directory).ok().flatten()).await;
+        let recorded = self.blocking_pool.run(move || read_exit_report(&directory).ok().flatten()).await;
         let Some(exit_report) = recorded.ok().flatten() else {
             return kill_without_executor(&self.blocking_pool, &self.clock, &self.start_report).await;
         };
@@ -162,7 +162,7 @@ impl Connection {
     }
 }
 
-fn dispatch_response(record: &Record, pending: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
+fn dispatch_response(record: &KeyValueRecord, pending: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
     let Ok(Some(id)) = record.get("id") else { return };
     let Some(response_tx) = pending.remove(&id) else { return };
     let result = match record.kind().as_str() {
@@ -179,7 +179,7 @@ pub async fn reap(pid: i32) -> Option<(i32, i32)> {
     let pidfd = sys::pidfd_open(pid).and_then(sys::register_async_fd).ok()?;
     loop {
         let mut ready = pidfd.readable().await.ok()?;
-        match sys::reap(pid) {
+        match sys::try_reap(pid) {
             Ok(None) => ready.clear_ready(),
             result => return result.ok().flatten(),
         }
@@ -215,18 +215,18 @@ pub fn exit_status(report: ExitReport) -> ExitStatus {
 }
 
 /// Reads the file in which the executor stores its exit report, if it exists.
-pub fn read_exit(state_directory: &Path) -> io::Result<Option<ExitReport>> {
+pub fn read_exit_report(state_directory: &Path) -> io::Result<Option<ExitReport>> {
     read_record(&state_directory.join(EXIT_FILE), ExitReport::from_record)
 }
 
 /// Reads a record from a file, if it exists.
-pub fn read_record<T>(path: &Path, parse: impl Fn(&Record) -> Result<T, RecordError>) -> io::Result<Option<T>> {
+pub fn read_record<T>(path: &Path, parse: impl Fn(&KeyValueRecord) -> Result<T, RecordError>) -> io::Result<Option<T>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let record = Record::decode(&bytes).and_then(|record| parse(&record));
+    let record = KeyValueRecord::decode(&bytes).and_then(|record| parse(&record));
     record.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 

@@ -1,5 +1,5 @@
 //! Container specifications for drivers, and the state file from which a restarted agent finds a running task's Linux
-//! namespaces. The file holds one `Record`, a list of keys and values.
+//! namespaces. The file holds one `KeyValueRecord`, a list of keys and values.
 
 use std::ffi::OsString;
 use std::fs;
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nomadd_executor::CONTAINER_FILE;
-use nomadd_executor::record::Record;
+use nomadd_executor::record::KeyValueRecord;
 use nomadd_executor::report::StartReport;
 use nomadd_executor::spec::ExecTarget;
 
@@ -38,7 +38,7 @@ pub(crate) fn persist_namespaces(spec: &ProcessSpec) -> io::Result<()> {
             _ => Ok(()),
         };
     }
-    let mut record = Record::new(RECORD_KIND);
+    let mut record = KeyValueRecord::new(RECORD_KIND);
     record.push_bytes("cwd", spec.working_directory.as_os_str().as_bytes());
     if let Some(container) = &spec.container {
         container.push_to(&mut record);
@@ -59,7 +59,7 @@ pub(crate) fn read_namespaces(
         bytes => bytes?,
     };
     let invalid_data = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-    let record = Record::decode(&bytes).map_err(invalid_data)?;
+    let record = KeyValueRecord::decode(&bytes).map_err(invalid_data)?;
     let container = ContainerSpec::from_record(&record).map_err(invalid_data)?;
     let directory = record.get_bytes("cwd").unwrap_or(b"/").to_vec();
     let StartReport { pid, start_ticks, .. } = start_report;

@@ -4,7 +4,7 @@
 //! The executor is a small separate binary instead of a re-exec of nomadd. Before `main`, a 42 MB Rust program costs
 //! 1.42 MB and 1.2 ms, because its relocations dirty that many pages. The executor costs 0.17 MB and 0.4 ms, half of it
 //! in the dynamic loader, and 0.24 MB when its task writes logs. (PSS from smaps_rollup, 20 processes at a time, 2
-//! cores, Linux 6.18.) `tests/real/bench.rs` repeats the measurement.
+//! cores, Linux 6.18.) `tests/integration/bench.rs` repeats the measurement.
 
 use std::io;
 use std::os::unix::net::UnixStream as StdStream;
@@ -25,7 +25,7 @@ use crate::sys;
 
 /// The supervisor's configuration.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct SupervisorConfig {
     /// The tasks' parent cgroup, relative to the hierarchy roots (`client.cgroup_parent`).
     pub cgroup_parent: String,
     /// The executor's binary; `None` finds it in this binary's directory or through `NOMADD_EXECUTOR`.
@@ -46,7 +46,7 @@ pub enum JournalMode {
     FilesOnly,
 }
 
-impl Default for Config {
+impl Default for SupervisorConfig {
     fn default() -> Self {
         Self {
             cgroup_parent: "nomad.slice".to_owned(),
@@ -87,10 +87,10 @@ fn default_pids_limit() -> Option<u64> {
 
 impl DirectSupervisor {
     /// Finds the executor and prepares the parent cgroups.
-    pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
+    pub fn new(config: &SupervisorConfig, runtime: Runtime) -> Result<Self, SetupError> {
         let executors = ExecutorManager::new(config, runtime)?;
         let cgroups = Cgroups::prepare(Hierarchies::detect(), &resolve_parent_cgroup(config));
-        for (controller, reason) in cgroups.enforcement().missing() {
+        for (controller, reason) in cgroups.enforced_limits().missing() {
             tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
         }
         Ok(Self { executors, cgroups, default_pids_limit: default_pids_limit() })
@@ -132,7 +132,7 @@ impl DirectSupervisor {
 impl Supervisor for DirectSupervisor {
     async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
         self.executors.add_default_rlimits(&mut spec);
-        if spec.cgroup_override.is_none() && self.cgroups.enforcement().enforces(Controller::Pids) {
+        if spec.cgroup_override.is_none() && self.cgroups.enforced_limits().enforces(Controller::Pids) {
             spec.limits.pids = spec.limits.pids.or(self.default_pids_limit);
         }
         let plan = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
@@ -162,13 +162,13 @@ impl Supervisor for DirectSupervisor {
         self.executors.remove_task_state(id, cgroups, state_directory).await;
     }
 
-    fn enforcement(&self) -> &EnforcedLimits {
-        self.cgroups.enforcement()
+    fn enforced_limits(&self) -> &EnforcedLimits {
+        self.cgroups.enforced_limits()
     }
 }
 
 /// Returns the tasks' parent cgroup. A non-root agent may use its own delegated cgroup.
-fn resolve_parent_cgroup(config: &Config) -> String {
+fn resolve_parent_cgroup(config: &SupervisorConfig) -> String {
     let text = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match text.lines().find_map(|line| line.strip_prefix("0::/")) {
         Some(agent_cgroup) if sys::effective_uid() != 0 => {

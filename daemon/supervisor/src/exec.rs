@@ -13,8 +13,8 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 
 use nomadd_executor::READ_ONLY_REEXEC_ARGV0;
-use nomadd_executor::record::Record;
-use nomadd_executor::report::{Stage, StartFailure, StartReport};
+use nomadd_executor::record::KeyValueRecord;
+use nomadd_executor::report::{StartFailure, StartReport, StartStage};
 use nomadd_executor::spec::{Command, ExecSpec, ExecTarget, Terminal};
 use nomadd_runtime::{BlockingPool, Runtime, TaskKind};
 use tokio::net::unix::pipe;
@@ -234,7 +234,7 @@ fn spawn_helper(helper_path: &Path, task: TargetTask, request: &ExecRequest) -> 
     };
     drop(helper_socket);
     let send_result = spec.to_record().send(&agent_socket);
-    let response = Record::receive(&agent_socket);
+    let response = KeyValueRecord::receive(&agent_socket);
     match (send_result, response) {
         // Exec closed the helper's end of the socket, so the command is running.
         (Ok(()), Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -271,20 +271,20 @@ fn network_namespace_path(pid: i32) -> Option<PathBuf> {
     (task_namespace != agent_namespace).then_some(path)
 }
 
-fn error_from_report(record: &Record, program: PathBuf) -> ExecError {
+fn error_from_report(record: &KeyValueRecord, program: PathBuf) -> ExecError {
     let Ok(StartFailure { stage, errno, context: step }) = StartFailure::from_record(record) else {
         return start_error("helper")(io::ErrorKind::InvalidData.into());
     };
-    if stage == Stage::Program {
+    if stage == StartStage::ProgramLookup {
         return ExecError::Program(ProgramError::InContainer(step));
     }
     let step = match stage {
-        Stage::Exec => format!("cannot execute {}", program.display()),
-        Stage::Container => format!("cannot {step}"),
-        Stage::Rlimit => format!("cannot set {step}"),
-        Stage::WorkingDirectory => format!("cannot enter {step}"),
-        Stage::Cgroup => format!("cannot join the task's cgroup through {step}"),
-        Stage::Network => format!("cannot join the task's network {step}"),
+        StartStage::Exec => format!("cannot execute {}", program.display()),
+        StartStage::Container => format!("cannot {step}"),
+        StartStage::Rlimit => format!("cannot set {step}"),
+        StartStage::WorkingDirectory => format!("cannot enter {step}"),
+        StartStage::Cgroup => format!("cannot join the task's cgroup through {step}"),
+        StartStage::Network => format!("cannot join the task's network {step}"),
         _ => step,
     };
     ExecError::Start { step, source: crate::start::error_from_errno(errno) }

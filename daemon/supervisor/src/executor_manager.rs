@@ -13,7 +13,7 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nomadd_executor::report::{Stage, StartFailure, StartReport};
+use nomadd_executor::report::{StartFailure, StartReport, StartStage};
 use nomadd_executor::spec::{Cgroup, CgroupCreator, Command, JournalSpec, LogFiles, TaskSpec, UnitSpec};
 use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, READ_ONLY_REEXEC_ARGV0, STATE_FILE, cgroup, process};
 use nomadd_runtime::{Backoff, BlockingPool, Runtime, TaskKind};
@@ -24,8 +24,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cgroup::CgroupPlan;
-use crate::connection::{self, Connection, Parentage, RESPONSE_TIMEOUT, RecordReader, Request, WARNING_INTERVAL};
-use crate::direct::{Config, JournalMode, SetupError};
+use crate::connection::{
+    self, Connection, ExecutorRequest, Parentage, RESPONSE_TIMEOUT, RecordReader, WARNING_INTERVAL,
+};
+use crate::direct::{JournalMode, SetupError, SupervisorConfig};
 use crate::handle::ExecutorProcess;
 use crate::process::{AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, TaskWarnings};
 use crate::spec::{self, ProcessSpec, Rlimit, TaskHandleId};
@@ -91,7 +93,7 @@ pub enum ProbeResult {
 
 impl ExecutorManager {
     /// Finds the executor, and warns if the launcher (the helper program that creates containers) is missing.
-    pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
+    pub fn new(config: &SupervisorConfig, runtime: Runtime) -> Result<Self, SetupError> {
         let executor = locate::find_executor(config.executor.as_deref()).map_err(SetupError::NoExecutor)?;
         if let Err(searched) = locate::find_launcher(&executor) {
             let reason = nomadd_runtime::helper_binary::not_found_message(LAUNCHER_NAME, &searched);
@@ -123,7 +125,7 @@ impl ExecutorManager {
         let user = spec.user.as_deref().map(users::lookup).transpose()?;
         // An agent that is not root may still name its own user.
         let user = user.filter(|user| sys::effective_uid() == 0 || user.uid != sys::effective_uid());
-        let state_error = |source| StartError::State { directory: spec.state_directory.clone(), source };
+        let state_error = |source| StartError::StateDirectory { directory: spec.state_directory.clone(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(&spec.state_directory).map_err(state_error)?;
         container::persist_namespaces(spec).map_err(state_error)?;
         let logs = if spec.log.disabled {
@@ -196,7 +198,7 @@ impl ExecutorManager {
             return Ok(Some(self.attach(reader, writer, start_report, spec.state_directory.clone(), parentage)));
         }
         let failure = StartFailure::from_record(&record).unwrap_or_else(|error| StartFailure {
-            stage: Stage::Spec,
+            stage: StartStage::Spec,
             errno: 0,
             context: error.to_string(),
         });
@@ -235,7 +237,7 @@ impl ExecutorManager {
         &self,
         start_report: StartReport,
         state_directory: PathBuf,
-        requests: mpsc::Sender<Request>,
+        requests: mpsc::Sender<ExecutorRequest>,
         receivers: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskWarnings>),
     ) -> Handle {
         let (executor, runtime) = (self.executor.clone(), self.runtime.clone());
@@ -258,7 +260,7 @@ impl ExecutorManager {
                     writer,
                     start_report,
                     state_directory,
-                    Parentage::Adopted,
+                    Parentage::NotChild,
                 )));
             }
         }
@@ -266,7 +268,9 @@ impl ExecutorManager {
         let read_files = move || {
             let state_path = |name: &str| directory.join(name);
             let read_error = |path: PathBuf| |source| AdoptError::Read { path, source };
-            if let Some(exit_report) = connection::read_exit(&directory).map_err(read_error(state_path(EXIT_FILE)))? {
+            if let Some(exit_report) =
+                connection::read_exit_report(&directory).map_err(read_error(state_path(EXIT_FILE)))?
+            {
                 return Ok(ProbeResult::Exited(connection::exit_status(exit_report)));
             }
             let path = state_path(STATE_FILE);

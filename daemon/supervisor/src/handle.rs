@@ -1,5 +1,5 @@
 //! The handle of a task with an executor (its monitor process). Signals and stops use the executor's socket, where each
-//! message is a `Record` of keys and values; statistics and exec sessions do not.
+//! message is a `KeyValueRecord` of keys and values; statistics and exec sessions do not.
 
 use std::fs;
 use std::io;
@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nomadd_executor::cgroup;
-use nomadd_executor::record::Record;
+use nomadd_executor::record::KeyValueRecord;
 use nomadd_executor::report::StartReport;
 use nomadd_model::Time;
 use nomadd_runtime::{BlockingPool, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::connection::{RESPONSE_TIMEOUT, Request, kill_task, signal_task};
+use crate::connection::{ExecutorRequest, RESPONSE_TIMEOUT, kill_task, signal_task};
 use crate::exec::{self, ExecError, ExecRequest, ExecSession};
 use crate::process::{ExitStatus, Process, SignalError, TaskWarnings};
 use crate::usage::{self, StatsError, Usage};
@@ -23,7 +23,7 @@ use crate::usage::{self, StatsError, Usage};
 pub struct ExecutorProcess {
     start_report: StartReport,
     state_directory: PathBuf,
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<ExecutorRequest>,
     exit: watch::Receiver<Option<ExitStatus>>,
     warnings: watch::Receiver<TaskWarnings>,
     executor_path: PathBuf,
@@ -36,7 +36,7 @@ impl ExecutorProcess {
     pub fn new(
         start_report: StartReport,
         state_directory: PathBuf,
-        requests: mpsc::Sender<Request>,
+        requests: mpsc::Sender<ExecutorRequest>,
         (exit, warnings): (watch::Receiver<Option<ExitStatus>>, watch::Receiver<TaskWarnings>),
         executor_path: PathBuf,
         runtime: Runtime,
@@ -59,9 +59,9 @@ impl ExecutorProcess {
         self.exit.borrow().is_some()
     }
 
-    async fn request(&self, record: Record) -> Result<(), SignalError> {
+    async fn request(&self, record: KeyValueRecord) -> Result<(), SignalError> {
         let (response_tx, response_rx) = oneshot::channel();
-        self.requests.send(Request { record, response_tx }).await.map_err(|_| SignalError::TaskExited)?;
+        self.requests.send(ExecutorRequest { record, response_tx }).await.map_err(|_| SignalError::TaskExited)?;
         match timeout(RESPONSE_TIMEOUT, response_rx).await {
             Ok(Ok(result)) => result.map_err(|error| if self.has_exited() { SignalError::TaskExited } else { error }),
             Ok(Err(_)) => Err(SignalError::TaskExited),
@@ -81,7 +81,7 @@ impl Process for ExecutorProcess {
     }
 
     async fn signal(&self, signal: i32) -> Result<(), SignalError> {
-        let mut record = Record::new("signal");
+        let mut record = KeyValueRecord::new("signal");
         record.push("signal", signal);
         self.request(record).await
     }
@@ -94,7 +94,7 @@ impl Process for ExecutorProcess {
             drop(self.blocking_pool.run(move || signal_task(&start_report, signal)).await);
             return Err(SignalError::NoResponse);
         }
-        let mut record = Record::new("stop");
+        let mut record = KeyValueRecord::new("stop");
         record.push("signal", signal);
         record.push("timeout_ms", u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
         match self.request(record).await {
@@ -105,7 +105,7 @@ impl Process for ExecutorProcess {
     }
 
     async fn kill(&self) -> Result<(), SignalError> {
-        let result = self.request(Record::new("kill")).await;
+        let result = self.request(KeyValueRecord::new("kill")).await;
         if result == Err(SignalError::NoResponse) {
             // The executor is blocked on the log disk and reports the exit when that recovers. Kill the task directly
             // meanwhile.

@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 
 use crate::executor_manager::JOURNAL_SOCKET;
-use crate::logs::{self, Stream};
+use crate::logs::{self, OutputStream};
 use crate::spec;
 
 /// The journal's query program.
@@ -43,7 +43,7 @@ pub struct Query {
     /// Only lines of this task.
     pub task: Option<String>,
     /// Only lines of this output stream: stdout or stderr.
-    pub stream: Option<Stream>,
+    pub stream: Option<OutputStream>,
     /// The inclusive start time.
     pub since: Option<Time>,
     /// The exclusive end time.
@@ -119,7 +119,7 @@ impl Query {
 
 /// The lines of a job, oldest first. Dropping this kills `journalctl`.
 #[derive(Debug)]
-pub struct Lines {
+pub struct JournalReader {
     query: Query,
     child: Child,
     output: BufReader<ChildStdout>,
@@ -131,7 +131,7 @@ pub struct Lines {
     last_time: Time,
 }
 
-impl Lines {
+impl JournalReader {
     /// Starts reading.
     pub fn open(query: Query) -> Result<Self, JournalError> {
         if !Path::new(JOURNAL_SOCKET).exists() {
@@ -218,8 +218,8 @@ fn parse_entry(entry: &[u8]) -> Option<JournalLine> {
         return None;
     }
     let kind = match field("PRIORITY").parse::<u8>() {
-        Ok(priority) if priority <= STDERR_PRIORITY => Stream::Stderr,
-        _ => Stream::Stdout,
+        Ok(priority) if priority <= STDERR_PRIORITY => OutputStream::Stderr,
+        _ => OutputStream::Stdout,
     };
     let message = field("MESSAGE");
     let microseconds: i64 = field("__REALTIME_TIMESTAMP").parse().ok()?;
@@ -300,7 +300,8 @@ mod tests {
     fn time_range_is_exact_and_excludes_its_end() {
         let line_at =
             |time: i64, kind: &str| JournalLine { time: Time(time), kind: kind.into(), ..JournalLine::default() };
-        let query = Query { since: Some(Time(2000)), until: Some(Time(4000)), stream: Some(Stream::Stderr), ..query() };
+        let query =
+            Query { since: Some(Time(2000)), until: Some(Time(4000)), stream: Some(OutputStream::Stderr), ..query() };
         let matched = [1000, 2000, 3000, 4000].map(|time| query.matches(&line_at(time, "stderr")));
         assert_eq!(matched, [false, true, true, false]);
         assert!(!query.matches(&line_at(3000, "stdout")));

@@ -30,14 +30,16 @@ pub mod users;
 pub use cgroup::{Controller, EnforcedLimits};
 pub use choose::{ChooseError, SupervisorKind, choose};
 pub use container::ContainerSpec;
-pub use direct::{Config, DirectSupervisor, JournalMode};
+pub use direct::{DirectSupervisor, JournalMode, SupervisorConfig};
 pub use disk::disk_for_path;
 pub use exec::{ExecError, ExecRequest, ExecSession, TerminalSize};
 pub use locate::{find_executor as executor_program, find_launcher as launcher_program};
 pub use process::{
     AdoptError, AdoptOutcome, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, TaskWarnings,
 };
-pub use spec::{CgroupOverride, DiskLimit, DiskLimitKind, Labels, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId};
+pub use spec::{
+    CgroupOverride, DiskLimit, DiskLimitKind, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId, TaskLabels,
+};
 pub use start::StartError;
 pub use sys::{effective_uid, has_mount_api, landlock_version, raise_nofile_limit};
 pub use systemd::{Systemd, SystemdError};

@@ -2,5 +2,5 @@
 //! so that the client and the mock driver need not depend on its crate.
 
 pub use nomadd_executor::logs::{
-    LogFile, LogLoss, Rotation, Stream, Writer, file_name, list, parse_dropped_lines, parse_index,
+    LogFile, LogLoss, OutputStream, Rotation, Writer, file_name, list, parse_dropped_lines, parse_index,
 };

@@ -43,7 +43,7 @@ pub trait Supervisor: Send + Sync {
     async fn remove_orphans(&self, _node: &str, _known_alloc_ids: &BTreeSet<String>) {}
 
     /// Returns the limits that this host enforces.
-    fn enforcement(&self) -> &EnforcedLimits;
+    fn enforced_limits(&self) -> &EnforcedLimits;
 
     /// Notifies the supervisor that the agent is stopping, so that later task starts do not wait for the agent's stop
     /// to finish.
@@ -239,7 +239,7 @@ impl Handle {
 
     /// Sends a signal by its name.
     pub async fn signal_by_name(&self, name: &str) -> Result<(), SignalError> {
-        match signals::number(name) {
+        match signals::parse_signal(name) {
             Some(number) => self.0.signal(number).await,
             None => Err(SignalError::Refused(format!("unknown signal {name:?}"))),
         }

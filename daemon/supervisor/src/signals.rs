@@ -37,7 +37,7 @@ const SIGNALS: [(&str, i32); 31] = [
 ];
 
 /// The number of a signal's name, in any letter case, with or without `SIG`, or of a plain number in 1 … 64.
-pub fn number(name: &str) -> Option<i32> {
+pub fn parse_signal(name: &str) -> Option<i32> {
     if let Ok(number) = name.parse() {
         return Some(number).filter(|number| (1..=64).contains(number));
     }
@@ -73,10 +73,10 @@ mod tests {
     #[test]
     fn parses_all_name_forms_and_rejects_unknown_signals() {
         for form in ["SIGTERM", "sigterm", "TERM", "15"] {
-            assert_eq!(number(form), Some(15), "{form}");
+            assert_eq!(parse_signal(form), Some(15), "{form}");
         }
         for unknown in ["", "SIG", "SIGNOPE", "0", "65", "-1"] {
-            assert_eq!(number(unknown), None, "{unknown}");
+            assert_eq!(parse_signal(unknown), None, "{unknown}");
         }
         assert_eq!(name(2), Some("SIGINT"));
     }

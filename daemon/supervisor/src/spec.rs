@@ -57,7 +57,7 @@ impl fmt::Display for TaskHandleId {
 
 /// A task's names in the cluster, used in unit names and journal fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Labels {
+pub struct TaskLabels {
     /// The job's namespace.
     pub namespace: String,
     /// The job's id.
@@ -70,7 +70,7 @@ pub struct Labels {
     pub restart_count: u64,
 }
 
-impl Labels {
+impl TaskLabels {
     /// The fields that the journal stores with every line of the task.
     pub fn journal_fields(&self, id: &TaskHandleId) -> Vec<Vec<u8>> {
         let Self { namespace, job, group, node_id, restart_count: _ } = self;
@@ -97,7 +97,7 @@ pub struct ProcessSpec {
     /// The task that owns the process.
     pub id: TaskHandleId,
     /// The task's names in the cluster.
-    pub labels: Labels,
+    pub labels: TaskLabels,
     /// The file to execute: an absolute path or, in a container, a name that is looked up inside it.
     pub program: PathBuf,
     /// The argument list, the program's name first.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::report::{StartFailure, StartStage};
 
 use crate::cgroup::CgroupError;
 use crate::spec::ProcessSpec;
@@ -85,7 +85,7 @@ pub enum StartError {
     },
     /// The state directory cannot be used.
     #[error("cannot use the state directory {}", directory.display())]
-    State {
+    StateDirectory {
         /// The directory.
         directory: PathBuf,
         /// The underlying error.
@@ -109,7 +109,7 @@ pub enum StartError {
     Launcher(String),
     /// libcontainer rejected the container or failed to create it.
     #[error("cannot create the container: {0}")]
-    Runtime(String),
+    Libcontainer(String),
     /// systemd was unreachable or rejected the unit.
     #[error("cannot start the task as systemd unit {unit}")]
     Systemd {
@@ -151,7 +151,7 @@ pub enum StartError {
     },
     /// The container has no such program.
     #[error("{0}")]
-    NoProgram(String),
+    NoProgramInContainer(String),
     /// The host cannot create another process.
     #[error("the host cannot create another process ({step})")]
     Fork {
@@ -200,7 +200,7 @@ impl StartError {
             | Self::UnitExited { .. }
             | Self::UnitNameInUse { .. }
             | Self::UserIdInUse { .. }
-            | Self::State { .. }
+            | Self::StateDirectory { .. }
             | Self::Log { .. }
             | Self::ShuttingDown => true,
             Self::Driver { recoverable, .. } => *recoverable,
@@ -217,32 +217,33 @@ impl StartError {
         let StartFailure { stage, errno, context } = failure;
         let source = error_from_errno(errno);
         let is_container = spec.container.is_some();
-        let program = if is_container && stage == Stage::Exec { PathBuf::from(&context) } else { spec.program.clone() };
+        let program =
+            if is_container && stage == StartStage::Exec { PathBuf::from(&context) } else { spec.program.clone() };
         match (stage, errno) {
-            (Stage::Container, _) => Self::Container { step: context, source },
-            (Stage::Program, _) => Self::NoProgram(context),
-            (Stage::Exec, libc::ENOENT) if is_container => Self::NoInterpreter(program),
-            (Stage::Exec, libc::ENOENT) if program.exists() => Self::NoInterpreter(program),
-            (Stage::Exec, libc::ENOENT | libc::ENOTDIR) => Self::NotFound(program),
-            (Stage::Exec, libc::EACCES | libc::EPERM) => Self::NotExecutable(program),
-            (Stage::Exec, libc::ENOEXEC) => Self::ExecFormat(program),
-            (Stage::Exec, libc::E2BIG) => Self::ArgumentsTooLong(program),
-            (Stage::Exec | Stage::Terminal, _) => Self::Exec { program, source },
-            (Stage::User, libc::EBUSY) => Self::UserIdInUse { user: context },
-            (Stage::User, _) if crate::sys::effective_uid() == 0 => Self::SetUser { user: context, source },
-            (Stage::User, _) => Self::NotRoot { user: spec.user.clone().unwrap_or_default() },
-            (Stage::WorkingDirectory, _) => {
+            (StartStage::Container, _) => Self::Container { step: context, source },
+            (StartStage::ProgramLookup, _) => Self::NoProgramInContainer(context),
+            (StartStage::Exec, libc::ENOENT) if is_container => Self::NoInterpreter(program),
+            (StartStage::Exec, libc::ENOENT) if program.exists() => Self::NoInterpreter(program),
+            (StartStage::Exec, libc::ENOENT | libc::ENOTDIR) => Self::NotFound(program),
+            (StartStage::Exec, libc::EACCES | libc::EPERM) => Self::NotExecutable(program),
+            (StartStage::Exec, libc::ENOEXEC) => Self::ExecFormat(program),
+            (StartStage::Exec, libc::E2BIG) => Self::ArgumentsTooLong(program),
+            (StartStage::Exec | StartStage::Terminal, _) => Self::Exec { program, source },
+            (StartStage::User, libc::EBUSY) => Self::UserIdInUse { user: context },
+            (StartStage::User, _) if crate::sys::effective_uid() == 0 => Self::SetUser { user: context, source },
+            (StartStage::User, _) => Self::NotRoot { user: spec.user.clone().unwrap_or_default() },
+            (StartStage::WorkingDirectory, _) => {
                 Self::WorkingDirectory { directory: spec.working_directory.clone(), source }
             }
-            (Stage::Cgroup, _) => Self::Cgroup { setting: context, source },
-            (Stage::Log, _) => Self::Log { directory: spec.log.directory.clone(), source },
-            (Stage::State, _) => Self::State { directory: spec.state_directory.clone(), source },
-            (Stage::Rlimit, _) => Self::Rlimit(context),
-            (Stage::Fork, _) => Self::Fork { step: context, source },
-            (Stage::Network, _) => Self::Network { path: context, source },
-            (Stage::Launcher, _) => Self::Launcher(context),
-            (Stage::Runtime, _) => Self::Runtime(context),
-            (Stage::Spec, _) => Self::Refused(context),
+            (StartStage::Cgroup, _) => Self::Cgroup { setting: context, source },
+            (StartStage::Log, _) => Self::Log { directory: spec.log.directory.clone(), source },
+            (StartStage::State, _) => Self::StateDirectory { directory: spec.state_directory.clone(), source },
+            (StartStage::Rlimit, _) => Self::Rlimit(context),
+            (StartStage::Fork, _) => Self::Fork { step: context, source },
+            (StartStage::Network, _) => Self::Network { path: context, source },
+            (StartStage::Launcher, _) => Self::Launcher(context),
+            (StartStage::ContainerRuntime, _) => Self::Libcontainer(context),
+            (StartStage::Spec, _) => Self::Refused(context),
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::spec::Rlimit;
 
-fn check(result: libc::c_int) -> io::Result<libc::c_int> {
+fn check_errno(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
@@ -93,13 +93,13 @@ pub fn spawn(program: &Path, arguments: &[&str], descriptors: &[Option<&OwnedFd>
 
 fn duplicate_above(fd: &OwnedFd, minimum: i32) -> io::Result<OwnedFd> {
     // SAFETY: fcntl on an open descriptor; the new one has no other owner.
-    unsafe { Ok(OwnedFd::from_raw_fd(check(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, minimum))?)) }
+    unsafe { Ok(OwnedFd::from_raw_fd(check_errno(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, minimum))?)) }
 }
 
 /// Opens a pidfd, which becomes readable when the process exits. An unreaped child's ID cannot be reused.
 pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers only; the new descriptor has no other owner.
-    unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32)?)) }
+    unsafe { Ok(OwnedFd::from_raw_fd(check_errno(libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32)?)) }
 }
 
 /// Registers a descriptor with the async reactor.
@@ -109,7 +109,7 @@ pub fn register_async_fd(fd: OwnedFd) -> io::Result<AsyncFd<File>> {
 }
 
 /// Reaps a child and returns its exit code and its signal or 0. Returns `None` while it is running.
-pub fn reap(pid: i32) -> io::Result<Option<(i32, i32)>> {
+pub fn try_reap(pid: i32) -> io::Result<Option<(i32, i32)>> {
     waitpid(pid, libc::WNOHANG)
 }
 
@@ -121,7 +121,7 @@ pub fn wait(pid: i32) -> io::Result<Option<(i32, i32)>> {
 fn waitpid(pid: i32, flags: i32) -> io::Result<Option<(i32, i32)>> {
     let mut status = 0;
     // SAFETY: the pointer is to a live local.
-    match check(unsafe { libc::waitpid(pid, &mut status, flags) })? {
+    match check_errno(unsafe { libc::waitpid(pid, &mut status, flags) })? {
         0 => Ok(None),
         _ if libc::WIFSIGNALED(status) => Ok(Some((0, libc::WTERMSIG(status)))),
         _ => Ok(Some((libc::WEXITSTATUS(status), 0))),
@@ -146,10 +146,10 @@ pub fn open_terminal(rows: u16, columns: u16, pid: i32) -> io::Result<(OwnedFd, 
     // SAFETY: the first two ioctls read live locals of the types that they expect; the last takes flags, and the
     // descriptor it returns has no other owner.
     let slave = unsafe {
-        check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlocked))?;
-        check(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size))?;
+        check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlocked))?;
+        check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size))?;
         let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-        OwnedFd::from_raw_fd(check(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags))?)
+        OwnedFd::from_raw_fd(check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags))?)
     };
     Ok((master, slave))
 }
@@ -159,7 +159,7 @@ fn file_system_magic(file: &File) -> io::Result<libc::c_long> {
     // SAFETY: statfs is plain data for which zero is valid; the pointer is to a live local.
     let stat = unsafe {
         let mut stat: libc::statfs = std::mem::zeroed();
-        check(libc::fstatfs(file.as_raw_fd(), &mut stat))?;
+        check_errno(libc::fstatfs(file.as_raw_fd(), &mut stat))?;
         stat
     };
     Ok(stat.f_type)
@@ -169,7 +169,7 @@ fn file_system_magic(file: &File) -> io::Result<libc::c_long> {
 pub fn resize_terminal(master: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
     let size = winsize(rows, columns);
     // SAFETY: the pointer is to a live local of the type that this ioctl reads.
-    check(unsafe { libc::ioctl(master.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &size) }).map(drop)
+    check_errno(unsafe { libc::ioctl(master.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &size) }).map(drop)
 }
 
 fn winsize(rows: u16, columns: u16) -> libc::winsize {
@@ -187,7 +187,7 @@ pub fn resource_limits() -> Vec<Rlimit> {
     let read = |resource: u32| {
         let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
         // SAFETY: the pointer is to a live local.
-        check(unsafe { libc::getrlimit(resource as _, &mut limit) }).ok()?;
+        check_errno(unsafe { libc::getrlimit(resource as _, &mut limit) }).ok()?;
         Some(Rlimit { resource, soft: limit.rlim_cur, hard: limit.rlim_max })
     };
     (0..16).filter_map(read).collect()
@@ -197,7 +197,7 @@ pub fn resource_limits() -> Vec<Rlimit> {
 fn nofile_limit(pid: i32) -> Option<Rlimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: null sets nothing, and the other pointer is to a live local.
-    check(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, std::ptr::null(), &mut limit) }).ok()?;
+    check_errno(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, std::ptr::null(), &mut limit) }).ok()?;
     Some(Rlimit { resource: libc::RLIMIT_NOFILE, soft: limit.rlim_cur, hard: limit.rlim_max })
 }
 
@@ -207,7 +207,7 @@ pub fn raise_nofile_limit() -> Option<Rlimit> {
     let previous = nofile_limit(0).filter(|limit| limit.soft < limit.hard)?;
     let raised = libc::rlimit { rlim_cur: previous.hard, rlim_max: previous.hard };
     // SAFETY: the pointer is to a live local.
-    check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raised) }).ok()?;
+    check_errno(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raised) }).ok()?;
     Some(previous)
 }
 
@@ -262,7 +262,7 @@ fn lookup_user(
 }
 
 /// Looks up a group's ID by name.
-pub fn group_by_name(name: &str) -> io::Result<Option<u32>> {
+pub fn group_id_by_name(name: &str) -> io::Result<Option<u32>> {
     let Ok(name) = CString::new(name) else { return Ok(None) };
     // SAFETY: the arguments are those that `with_buffer` passes through, valid for the call.
     let lookup = |entry: *mut libc::group, buffer: *mut libc::c_char, length: usize, result: *mut *mut libc::group| unsafe {
@@ -342,7 +342,7 @@ mod tests {
         let max = nofile_limit(0).unwrap();
         let lower = libc::rlimit { rlim_cur: max.hard - 1, rlim_max: max.hard };
         // SAFETY: the pointer is to a live local.
-        check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &lower) }).unwrap();
+        check_errno(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &lower) }).unwrap();
         assert_eq!(raise_nofile_limit(), Some(Rlimit { soft: max.hard - 1, ..max }));
         assert_eq!((nofile_limit(0), raise_nofile_limit()), (Some(max), None));
     }

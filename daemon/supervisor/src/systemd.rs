@@ -26,7 +26,7 @@ use zbus::{OwnedObjectPath, Variant};
 
 use crate::cgroup::{self, CgroupPlan, Cgroups, Controller, ControllerRoot, EnforcedLimits, Hierarchies};
 use crate::connection::Parentage;
-use crate::direct::{Config, SetupError};
+use crate::direct::{SetupError, SupervisorConfig};
 use crate::executor_manager::{self, ExecutorManager};
 use crate::process::{AdoptError, AdoptOutcome, Handle, LossReason, Supervisor};
 use crate::spec::{Limits, ProcessSpec, Rlimit, TaskHandleId};
@@ -54,7 +54,7 @@ pub enum SystemdError {
     NotBooted,
     /// The agent is not root, and its user has no service manager.
     #[error("the agent is not root, and user {0} has no running service manager (`loginctl enable-linger` starts it)")]
-    NoManager(u32),
+    NoUserManager(u32),
     /// The parent is not a slice.
     #[error("the cgroup parent {0:?} is not a slice: a name like nomad.slice, or a.slice/a-b.slice, is expected")]
     InvalidParent(String),
@@ -108,7 +108,7 @@ pub struct Systemd {
 
 impl Systemd {
     /// Checks that tasks can run as units on this host, and prepares their slices.
-    pub async fn connect(config: &Config, runtime: Runtime) -> Result<Self, SystemdError> {
+    pub async fn connect(config: &SupervisorConfig, runtime: Runtime) -> Result<Self, SystemdError> {
         let service_manager = ServiceManager::detect()?;
         let parent = &config.cgroup_parent;
         let parent_slice =
@@ -160,7 +160,7 @@ impl Systemd {
     fn plan_cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<executor_manager::TaskCgroups, StartError> {
         if let Some(cgroup_override) = &spec.cgroup_override {
             return Ok(executor_manager::TaskCgroups {
-                plan: cgroup::for_override(&self.hierarchies, cgroup_override)?,
+                plan: cgroup::plan_for_override(&self.hierarchies, cgroup_override)?,
                 unit: None,
             });
         }
@@ -199,7 +199,8 @@ impl Systemd {
         let (host_info, task_spec, unit_name) = (self.executors.host_info(), spec.clone(), unit.to_owned());
         let prepared = self.executors.blocking_pool.run(move || {
             let spec_frame = ExecutorManager::prepare_spec_frame(host_info, cgroups, &task_spec)?;
-            let state_error = |source| StartError::State { directory: task_spec.state_directory.clone(), source };
+            let state_error =
+                |source| StartError::StateDirectory { directory: task_spec.state_directory.clone(), source };
             fs::write(task_spec.state_directory.join(UNIT_FILE), unit_name).map_err(state_error)?;
             executor_manager::control_sockets()
                 .map(|(agent_socket, executor_socket)| (spec_frame, agent_socket, executor_socket))
@@ -259,7 +260,7 @@ impl Systemd {
             }
         }
         let exited_early = || StartError::UnitExited { unit: unit.to_owned() };
-        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &spec_frame, spec, Parentage::Adopted))
+        match timeout(START_TIMEOUT, self.executors.send_spec(agent_socket, &spec_frame, spec, Parentage::NotChild))
             .await
         {
             Ok(result) => result?.ok_or_else(exited_early).map(Some),
@@ -439,7 +440,7 @@ impl Supervisor for Systemd {
         }
     }
 
-    fn enforcement(&self) -> &EnforcedLimits {
+    fn enforced_limits(&self) -> &EnforcedLimits {
         &self.enforcement
     }
 
@@ -481,7 +482,7 @@ fn enforcement(hierarchies: &Hierarchies, cpuset_cgroups: Option<&Cgroups>) -> E
     }
     missing.extend(cpuset_cgroups.into_iter().flat_map(|cpuset_cgroups| {
         let missing_cpuset =
-            cpuset_cgroups.enforcement().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
+            cpuset_cgroups.enforced_limits().missing().filter(|(controller, _)| *controller == Controller::Cpuset);
         missing_cpuset.map(|(controller, reason)| (controller, reason.to_owned()))
     }));
     EnforcedLimits::all_except(missing, hierarchies.detect_io_weight_support())

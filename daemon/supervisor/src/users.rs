@@ -112,7 +112,7 @@ pub fn lookup(text: &str) -> Result<User, UserError> {
     if let Some(group) = group_text {
         user.gid = match group.parse() {
             Ok(gid) => gid,
-            Err(_) => sys::group_by_name(group)
+            Err(_) => sys::group_id_by_name(group)
                 .map_err(lookup_error)?
                 .ok_or_else(|| UserError::UnknownGroup(group.to_owned()))?,
         };

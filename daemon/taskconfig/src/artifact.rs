@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use nomadd_model::TaskArtifact;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-pub use self::checksum::{Algorithm, Checksum, HashValue};
+pub use self::checksum::{Algorithm, Checksum, ExpectedChecksum};
 pub use self::format::{Compression, Format};
 use self::location::Location;
 pub use self::location::{Getter, redact};

@@ -3,7 +3,7 @@
 pub mod image;
 pub mod keys;
 pub mod mounts;
-pub mod names;
+pub mod name_resolution;
 pub mod options;
 pub mod podman;
 mod warnings;

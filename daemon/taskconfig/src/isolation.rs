@@ -5,21 +5,21 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::capability;
 use crate::resources::{self, ResourceOptions};
-use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind, key};
+use crate::schema::{ConfigError, ConfigKey, ConfigReader, Presence, ValueKind, optional_key};
 
 /// The `config` keys of an exec task.
-pub const EXEC_KEYS: [Key; 19] = concat_keys::<2, 10, 19>([
-    Key { name: "command", kind: ValueKind::Str, presence: Presence::Required },
-    key("args", ValueKind::TextList),
+pub const EXEC_KEYS: [ConfigKey; 19] = concat_keys::<2, 10, 19>([
+    ConfigKey { name: "command", kind: ValueKind::Str, presence: Presence::Required },
+    optional_key("args", ValueKind::StringList),
 ]);
 
 /// The `config` keys of a java task.
-pub const JAVA_KEYS: [Key; 22] = concat_keys::<5, 13, 22>([
-    key("class", ValueKind::Str),
-    key("class_path", ValueKind::Str),
-    key("jar_path", ValueKind::Str),
-    key("jvm_options", ValueKind::TextList),
-    key("args", ValueKind::TextList),
+pub const JAVA_KEYS: [ConfigKey; 22] = concat_keys::<5, 13, 22>([
+    optional_key("class", ValueKind::Str),
+    optional_key("class_path", ValueKind::Str),
+    optional_key("jar_path", ValueKind::Str),
+    optional_key("jvm_options", ValueKind::StringList),
+    optional_key("args", ValueKind::StringList),
 ]);
 
 /// Whether a namespace is private to the task.
@@ -43,22 +43,22 @@ impl IsolationMode {
 }
 
 /// The isolation keys that both drivers share.
-const COMMON_KEYS: [Key; 8] = [
-    key("pid_mode", ValueKind::Str),
-    key("ipc_mode", ValueKind::Str),
-    key("cap_add", ValueKind::TextList),
-    key("cap_drop", ValueKind::TextList),
-    key("work_dir", ValueKind::Str),
-    key("dynamic_user", ValueKind::Bool),
-    key("no_new_privileges", ValueKind::Bool),
-    key("seccomp", ValueKind::Str),
+const COMMON_KEYS: [ConfigKey; 8] = [
+    optional_key("pid_mode", ValueKind::Str),
+    optional_key("ipc_mode", ValueKind::Str),
+    optional_key("cap_add", ValueKind::StringList),
+    optional_key("cap_drop", ValueKind::StringList),
+    optional_key("work_dir", ValueKind::Str),
+    optional_key("dynamic_user", ValueKind::Bool),
+    optional_key("no_new_privileges", ValueKind::Bool),
+    optional_key("seccomp", ValueKind::Str),
 ];
 
 /// Concatenates a driver's own keys, the isolation keys and the resource limit keys. `DRIVER` is the length of the
 /// first list, `COMBINED` of the first two, and `ALL` of all three.
 const fn concat_keys<const DRIVER: usize, const COMBINED: usize, const ALL: usize>(
-    driver_keys: [Key; DRIVER],
-) -> [Key; ALL] {
+    driver_keys: [ConfigKey; DRIVER],
+) -> [ConfigKey; ALL] {
     assert!(COMBINED == DRIVER + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut combined = [COMMON_KEYS[0]; COMBINED];
     let mut index = 0;
@@ -66,7 +66,7 @@ const fn concat_keys<const DRIVER: usize, const COMBINED: usize, const ALL: usiz
         combined[index] = if index < DRIVER { driver_keys[index] } else { COMMON_KEYS[index - DRIVER] };
         index += 1;
     }
-    resources::concat_keys(combined)
+    resources::with_resource_keys(combined)
 }
 
 /// Validates everything that does not depend on the host or the agent.
@@ -76,12 +76,12 @@ pub fn check(config: &ConfigReader<'_>) -> Result<ResourceOptions, ConfigError> 
         return Err(config.error("seccomp", &format!("must be \"default\" or \"unconfined\", not {seccomp:?}")));
     }
     for key in ["pid_mode", "ipc_mode"] {
-        namespace_mode(config, key)?;
+        read_namespace_mode(config, key)?;
     }
     for key in ["cap_add", "cap_drop"] {
         read_capabilities(config, key)?;
     }
-    work_dir(config)?;
+    read_work_dir(config)?;
     ResourceOptions::read(config)
 }
 
@@ -95,7 +95,7 @@ pub fn java_warning(config: &ConfigReader<'_>) -> Option<ConfigError> {
 }
 
 /// Reads an optional namespace mode such as `pid_mode`.
-pub fn namespace_mode(config: &ConfigReader<'_>, key: &str) -> Result<Option<IsolationMode>, ConfigError> {
+pub fn read_namespace_mode(config: &ConfigReader<'_>, key: &str) -> Result<Option<IsolationMode>, ConfigError> {
     let text = config.string(key);
     let mode = IsolationMode::parse(&text);
     match text.is_empty() || mode.is_some() {
@@ -110,7 +110,7 @@ pub fn read_capabilities(config: &ConfigReader<'_>, key: &str) -> Result<BTreeSe
 }
 
 /// Reads the working directory inside the task's root.
-pub fn work_dir(config: &ConfigReader<'_>) -> Result<PathBuf, ConfigError> {
+pub fn read_work_dir(config: &ConfigReader<'_>) -> Result<PathBuf, ConfigError> {
     match config.string("work_dir") {
         path if path.is_empty() => Ok("/".into()),
         path if Path::new(&path).is_absolute() => Ok(path.into()),

@@ -18,7 +18,7 @@ pub mod schema;
 use serde_json::Value;
 
 pub use schema::ConfigError;
-use schema::{ConfigReader, Key};
+use schema::{ConfigKey, ConfigReader};
 
 /// The drivers that run processes.
 const PROCESS_DRIVERS: [&str; 5] = ["exec", "java", "mock_driver", "qemu", "raw_exec"];
@@ -44,7 +44,7 @@ pub enum ValidateError {
 /// Validates a task's configuration before interpolation. Returns warnings about keys that have no effect or behave
 /// differently than in Nomad. An unknown driver is accepted unless its name looks misspelt.
 pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError> {
-    let read = |keys: &[Key]| ConfigReader::before_interpolation(driver, keys, config);
+    let read = |keys: &[ConfigKey]| ConfigReader::before_interpolation(driver, keys, config);
     match driver {
         "qemu" => drop(qemu::check(&read(&qemu::KEYS)?)?),
         "raw_exec" => drop(raw_exec::check(&read(&raw_exec::KEYS)?)?),
@@ -58,7 +58,7 @@ pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError>
         name if docker::DRIVER_NAMES.contains(&name) => return Ok(docker::check(driver, config)?),
         name if SIMILAR_PLUGINS.contains(&name) => {}
         _ => {
-            if let Some(hint) = intended_driver(driver, docker::DRIVER_NAMES.into_iter().chain(PROCESS_DRIVERS)) {
+            if let Some(hint) = suggest_driver_name(driver, docker::DRIVER_NAMES.into_iter().chain(PROCESS_DRIVERS)) {
                 return Err(ValidateError::Driver { driver: driver.to_owned(), hint });
             }
         }
@@ -67,7 +67,7 @@ pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError>
 }
 
 /// Returns the driver that `name` probably misspells.
-pub fn intended_driver<'a>(name: &str, drivers: impl IntoIterator<Item = &'a str>) -> Option<String> {
+pub fn suggest_driver_name<'a>(name: &str, drivers: impl IntoIterator<Item = &'a str>) -> Option<String> {
     // Two edits turn almost any three-letter plugin name, such as `ecs`, into a built-in one.
     nomadd_text::closest_match(name, drivers)
         .filter(|driver| name.len() > 3 || driver.starts_with(name))

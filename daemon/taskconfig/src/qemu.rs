@@ -1,22 +1,22 @@
 //! The keys of the `qemu` driver.
 
-use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind, key};
+use crate::schema::{ConfigError, ConfigKey, ConfigReader, Presence, ValueKind, optional_key};
 
 /// The driver's `config` keys.
-pub const KEYS: [Key; 9] = [
-    Key { name: "image_path", kind: ValueKind::Str, presence: Presence::Required },
-    key("emulator", ValueKind::Str),
-    key("machine_type", ValueKind::Str),
-    key("drive_interface", ValueKind::Str),
-    key("accelerator", ValueKind::Str),
-    key("graceful_shutdown", ValueKind::Bool),
-    key("guest_agent", ValueKind::Bool),
-    key("args", ValueKind::TextList),
-    key("port_map", ValueKind::Map),
+pub const KEYS: [ConfigKey; 9] = [
+    ConfigKey { name: "image_path", kind: ValueKind::Str, presence: Presence::Required },
+    optional_key("emulator", ValueKind::Str),
+    optional_key("machine_type", ValueKind::Str),
+    optional_key("drive_interface", ValueKind::Str),
+    optional_key("accelerator", ValueKind::Str),
+    optional_key("graceful_shutdown", ValueKind::Bool),
+    optional_key("guest_agent", ValueKind::Bool),
+    optional_key("args", ValueKind::StringList),
+    optional_key("port_map", ValueKind::Map),
 ];
 
 /// The valid drive interfaces.
-const INTERFACES: [&str; 8] = ["ide", "scsi", "sd", "mtd", "floppy", "pflash", "virtio", "none"];
+const DRIVE_INTERFACES: [&str; 8] = ["ide", "scsi", "sd", "mtd", "floppy", "pflash", "virtio", "none"];
 
 /// The virtual machine's hardware, in QEMU's terms.
 pub struct Hardware {
@@ -41,8 +41,10 @@ pub fn check(config: &ConfigReader<'_>) -> Result<Hardware, ConfigError> {
     let accelerator = single_word("accelerator", text_or("accelerator", "tcg"))?;
     let machine_type = single_word("machine_type", text_or("machine_type", "pc"))?;
     let drive_interface = text_or("drive_interface", "ide");
-    if !INTERFACES.contains(&drive_interface.as_str()) {
-        return Err(config.error("drive_interface", &format!("must be one of {INTERFACES:?}, not {drive_interface:?}")));
+    if !DRIVE_INTERFACES.contains(&drive_interface.as_str()) {
+        return Err(
+            config.error("drive_interface", &format!("must be one of {DRIVE_INTERFACES:?}, not {drive_interface:?}"))
+        );
     }
     for (label, guest) in config.map("port_map") {
         guest_port(config, &label, &guest)?;

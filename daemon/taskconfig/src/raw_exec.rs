@@ -3,19 +3,19 @@
 use std::path::{Path, PathBuf};
 
 use crate::resources::{self, ResourceOptions};
-use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind};
+use crate::schema::{ConfigError, ConfigKey, ConfigReader, Presence, ValueKind};
 
 /// The driver's `config` keys.
-pub const KEYS: [Key; 17] = resources::concat_keys([
-    Key { name: "command", kind: ValueKind::Str, presence: Presence::Required },
-    Key { name: "args", kind: ValueKind::TextList, presence: Presence::Optional },
-    Key { name: "cgroup_v2_override", kind: ValueKind::Str, presence: Presence::Optional },
-    Key { name: "cgroup_v1_override", kind: ValueKind::Map, presence: Presence::Optional },
-    Key { name: "oom_score_adj", kind: ValueKind::Number, presence: Presence::Optional },
-    Key { name: "work_dir", kind: ValueKind::Str, presence: Presence::Optional },
-    Key { name: "denied_envvars", kind: ValueKind::TextList, presence: Presence::Optional },
+pub const KEYS: [ConfigKey; 17] = resources::with_resource_keys([
+    ConfigKey { name: "command", kind: ValueKind::Str, presence: Presence::Required },
+    ConfigKey { name: "args", kind: ValueKind::StringList, presence: Presence::Optional },
+    ConfigKey { name: "cgroup_v2_override", kind: ValueKind::Str, presence: Presence::Optional },
+    ConfigKey { name: "cgroup_v1_override", kind: ValueKind::Map, presence: Presence::Optional },
+    ConfigKey { name: "oom_score_adj", kind: ValueKind::Number, presence: Presence::Optional },
+    ConfigKey { name: "work_dir", kind: ValueKind::Str, presence: Presence::Optional },
+    ConfigKey { name: "denied_envvars", kind: ValueKind::StringList, presence: Presence::Optional },
     // Listed so that the error can name the drivers that support it.
-    Key { name: "dynamic_user", kind: ValueKind::Bool, presence: Presence::Optional },
+    ConfigKey { name: "dynamic_user", kind: ValueKind::Bool, presence: Presence::Optional },
 ]);
 
 /// Validates everything that does not depend on the host.
@@ -27,7 +27,7 @@ pub fn check(config: &ConfigReader<'_>) -> Result<ResourceOptions, ConfigError> 
     }
     let options = ResourceOptions::read(config)?;
     let override_key = ["cgroup_v2_override", "cgroup_v1_override"].into_iter().find(|key| config.has(key));
-    if let (Some(key), Some(override_key)) = (options.cgroup_key(), override_key) {
+    if let (Some(key), Some(override_key)) = (options.key_needing_cgroup(), override_key) {
         let reason = format!("cannot be combined with {override_key}: the owner of that cgroup sets its limits");
         return Err(config.error(key, &reason));
     }

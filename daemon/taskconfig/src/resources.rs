@@ -7,19 +7,19 @@
 use std::path::{Path, PathBuf};
 
 use crate::isolation::is_normal_absolute;
-use crate::schema::{ConfigError, ConfigReader, Key, ValueKind, key};
+use crate::schema::{ConfigError, ConfigKey, ConfigReader, ValueKind, optional_key};
 
 /// The resource keys.
-const COMMON_KEYS: [Key; 9] = [
-    key("cpu_hard_limit", ValueKind::Bool),
-    key("pids_limit", ValueKind::Number),
-    key("ulimit", ValueKind::Map),
-    key("nice", ValueKind::Number),
-    key("io_weight", ValueKind::Number),
-    key("io_read_bandwidth_max", ValueKind::Map),
-    key("io_write_bandwidth_max", ValueKind::Map),
-    key("io_read_iops_max", ValueKind::Map),
-    key("io_write_iops_max", ValueKind::Map),
+const COMMON_KEYS: [ConfigKey; 9] = [
+    optional_key("cpu_hard_limit", ValueKind::Bool),
+    optional_key("pids_limit", ValueKind::Number),
+    optional_key("ulimit", ValueKind::Map),
+    optional_key("nice", ValueKind::Number),
+    optional_key("io_weight", ValueKind::Number),
+    optional_key("io_read_bandwidth_max", ValueKind::Map),
+    optional_key("io_write_bandwidth_max", ValueKind::Map),
+    optional_key("io_read_iops_max", ValueKind::Map),
+    optional_key("io_write_iops_max", ValueKind::Map),
 ];
 
 /// The disk limit keys, with the quantity that each limits.
@@ -52,7 +52,9 @@ const RLIMITS: [&str; 16] = [
 
 /// Concatenates a driver's keys with the resource keys. `DRIVER` is the number of the driver's keys, and `ALL` the
 /// total.
-pub const fn concat_keys<const DRIVER: usize, const ALL: usize>(driver_keys: [Key; DRIVER]) -> [Key; ALL] {
+pub const fn with_resource_keys<const DRIVER: usize, const ALL: usize>(
+    driver_keys: [ConfigKey; DRIVER],
+) -> [ConfigKey; ALL] {
     assert!(ALL == DRIVER + COMMON_KEYS.len(), "the result must be as long as both key lists together");
     let mut combined = [COMMON_KEYS[0]; ALL];
     let mut index = 0;
@@ -75,7 +77,7 @@ pub struct ResourceOptions {
     /// The task's I/O weight.
     pub io_weight: Option<u64>,
     /// The disk limits: key, a path on the disk, limited quantity and rate per second.
-    pub disks: Vec<(&'static str, PathBuf, DiskOperation, u64)>,
+    pub disk_limits: Vec<(&'static str, PathBuf, DiskOperation, u64)>,
     /// The per-process limits.
     pub ulimit: Vec<Ulimit>,
 }
@@ -107,7 +109,7 @@ pub struct Ulimit {
 impl ResourceOptions {
     /// Reads and validates the resource keys.
     pub fn read(config: &ConfigReader<'_>) -> Result<Self, ConfigError> {
-        let mut disks = Vec::new();
+        let mut disk_limits = Vec::new();
         for (key, kind) in DISK_LIMIT_KEYS {
             for (path, max) in config.map(key) {
                 if !is_normal_absolute(Path::new(&path)) && path != "/" {
@@ -117,7 +119,7 @@ impl ResourceOptions {
                     let reason = format!("has {path} = {max:?}, which is not a number like 5000000 or 5M");
                     return Err(config.error(key, &reason));
                 };
-                disks.push((key, path.into(), kind, max));
+                disk_limits.push((key, path.into(), kind, max));
             }
         }
         Ok(Self {
@@ -126,23 +128,23 @@ impl ResourceOptions {
             pids: number_in_range(config, "pids_limit", 0, 4_194_304)?.filter(|max| *max > 0).map(i64::unsigned_abs),
             nice: number_in_range(config, "nice", -20, 19)?.and_then(|nice| i32::try_from(nice).ok()).unwrap_or(0),
             io_weight: number_in_range(config, "io_weight", 1, 10_000)?.map(i64::unsigned_abs),
-            disks,
+            disk_limits,
             ulimit: ulimit(config)?,
         })
     }
 
     /// Returns a configured key that needs a cgroup, if any.
-    pub fn cgroup_key(&self) -> Option<&'static str> {
-        let Self { cpu_hard_limit, pids, nice: _, io_weight, disks, ulimit: _ } = self;
+    pub fn key_needing_cgroup(&self) -> Option<&'static str> {
+        let Self { cpu_hard_limit, pids, nice: _, io_weight, disk_limits, ulimit: _ } = self;
         let candidates =
             [(*cpu_hard_limit, "cpu_hard_limit"), (pids.is_some(), "pids_limit"), (io_weight.is_some(), "io_weight")];
-        let disk_key = disks.first().map(|(key, ..)| *key);
+        let disk_key = disk_limits.first().map(|(key, ..)| *key);
         candidates.into_iter().find_map(|(is_set, key)| is_set.then_some(key)).or(disk_key)
     }
 
     /// Returns a key that raises the task's CPU priority, with a description for the error message.
     pub fn cpu_priority_key(&self) -> Option<(&'static str, &'static str)> {
-        let by_limit = self.ulimit.iter().any(raises_priority).then_some(("ulimit", RAISES_PRIORITY));
+        let by_limit = self.ulimit.iter().any(raises_priority).then_some(("ulimit", RAISES_PRIORITY_REASON));
         if self.nice < 0 { Some(("nice", "is below 0")) } else { by_limit }
     }
 }
@@ -192,7 +194,7 @@ pub fn ulimit(config: &ConfigReader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
 }
 
 /// The description of a limit for which [`raises_priority`] is true.
-pub const RAISES_PRIORITY: &str = "lets the task preempt all other processes";
+pub const RAISES_PRIORITY_REASON: &str = "lets the task preempt all other processes";
 
 /// Returns whether a limit lets a process preempt all others on the host, regardless of its cgroup's share.
 pub fn raises_priority(limit: &Ulimit) -> bool {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// One key of a driver's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Key {
+pub struct ConfigKey {
     /// Its name.
     pub name: &'static str,
     /// The type of its value.
@@ -22,8 +22,8 @@ pub struct Key {
 }
 
 /// An optional key.
-pub const fn key(name: &'static str, kind: ValueKind) -> Key {
-    Key { name, kind, presence: Presence::Optional }
+pub const fn optional_key(name: &'static str, kind: ValueKind) -> ConfigKey {
+    ConfigKey { name, kind, presence: Presence::Optional }
 }
 
 /// Whether a key is required.
@@ -47,13 +47,13 @@ pub enum ValueKind {
     /// A duration such as `10s`.
     Duration,
     /// A list of strings.
-    TextList,
+    StringList,
     /// A map of strings, or a list of such maps.
     Map,
     /// A block with keys of its own, or several.
-    Blocks(&'static [Key]),
+    Blocks(&'static [ConfigKey]),
     /// A list of blocks, as in the docker driver, or strings, as in the podman driver.
-    BlocksOrTextList(&'static [Key]),
+    BlocksOrStringList(&'static [ConfigKey]),
     /// A number of bytes, or a string with a unit such as `64m`.
     Size,
 }
@@ -65,10 +65,10 @@ impl ValueKind {
             Self::Number => "a whole number",
             Self::Bool => "true or false",
             Self::Duration => "a duration like \"10s\"",
-            Self::TextList => "a list of strings",
+            Self::StringList => "a list of strings",
             Self::Map => "a map of strings",
             Self::Blocks(_) => "a block",
-            Self::BlocksOrTextList(_) => "blocks or a list of strings",
+            Self::BlocksOrStringList(_) => "blocks or a list of strings",
             Self::Size => "a number of bytes or a size like \"64m\"",
         }
     }
@@ -93,7 +93,7 @@ fn format_suggestion(suggestion: Option<&str>) -> String {
 }
 
 /// Validates a configuration against its driver's keys, accepting values that need interpolation.
-pub fn check(driver: &str, keys: &[Key], config: &Value) -> Result<(), ConfigError> {
+pub fn check(driver: &str, keys: &[ConfigKey], config: &Value) -> Result<(), ConfigError> {
     ConfigReader::new(driver, keys, config, Phase::BeforeInterpolation).map(drop)
 }
 
@@ -113,16 +113,16 @@ pub struct ConfigReader<'a> {
 
 impl<'a> ConfigReader<'a> {
     /// Validates an interpolated configuration and returns a reader for it.
-    pub fn interpolated(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
+    pub fn from_interpolated(driver: &str, keys: &[ConfigKey], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::Interpolated)
     }
 
-    /// Like [`Self::interpolated`], but strings that need interpolation match any type and read as absent.
-    pub fn before_interpolation(driver: &str, keys: &[Key], config: &'a Value) -> Result<Self, ConfigError> {
+    /// Like [`Self::from_interpolated`], but strings that need interpolation match any type and read as absent.
+    pub fn before_interpolation(driver: &str, keys: &[ConfigKey], config: &'a Value) -> Result<Self, ConfigError> {
         Self::new(driver, keys, config, Phase::BeforeInterpolation)
     }
 
-    fn new(driver: &str, keys: &[Key], config: &'a Value, phase: Phase) -> Result<Self, ConfigError> {
+    fn new(driver: &str, keys: &[ConfigKey], config: &'a Value, phase: Phase) -> Result<Self, ConfigError> {
         let with_values = |values| Self { driver: driver.to_owned(), phase, values };
         let empty_reader = with_values(BTreeMap::new());
         let object = match config {
@@ -147,8 +147,8 @@ impl<'a> ConfigReader<'a> {
             if value.is_null() {
                 continue;
             }
-            if let ValueKind::Blocks(keys) | ValueKind::BlocksOrTextList(keys) = key.kind {
-                let accepts_strings = matches!(key.kind, ValueKind::BlocksOrTextList(_));
+            if let ValueKind::Blocks(keys) | ValueKind::BlocksOrStringList(keys) = key.kind {
+                let accepts_strings = matches!(key.kind, ValueKind::BlocksOrStringList(_));
                 for block in items(value) {
                     if block.as_str().is_some_and(|text| {
                         accepts_strings || phase == Phase::BeforeInterpolation && needs_interpolation(text)
@@ -228,7 +228,7 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Returns a reader for each nested block. `keys` must be the block's keys in the schema.
-    pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<ConfigReader<'a>>, ConfigError> {
+    pub fn blocks(&self, key: &str, keys: &[ConfigKey]) -> Result<Vec<ConfigReader<'a>>, ConfigError> {
         let entries = self.values.get(key).into_iter().flat_map(|value| items(value));
         // Skip a block in which any value needs interpolation, because its meaning depends on all its keys.
         let resolved = entries.filter(|block| block.is_object() && !self.needs_interpolation(block));
@@ -280,10 +280,10 @@ fn matches_kind(kind: ValueKind, value: &Value, phase: Phase) -> bool {
         ValueKind::Number => number(value).is_some(),
         ValueKind::Bool => boolean(value).is_some(),
         ValueKind::Duration => value.as_str() == Some("") || parse_duration(value).is_some(),
-        ValueKind::TextList => is_scalar(value) || value.as_array().is_some_and(|list| list.iter().all(is_scalar)),
+        ValueKind::StringList => is_scalar(value) || value.as_array().is_some_and(|list| list.iter().all(is_scalar)),
         ValueKind::Map => is_flat_map(value) || value.as_array().is_some_and(|list| list.iter().all(is_flat_map)),
         ValueKind::Blocks(_) => items(value).all(Value::is_object),
-        ValueKind::BlocksOrTextList(_) => items(value).all(|item| item.is_object() || item.is_string()),
+        ValueKind::BlocksOrStringList(_) => items(value).all(|item| item.is_object() || item.is_string()),
         ValueKind::Size => value.as_str() == Some("") || size(value).is_some(),
     }
 }
@@ -355,15 +355,15 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const INNER: [Key; 1] = [Key { name: "size", kind: ValueKind::Number, presence: Presence::Required }];
-    const KEYS: [Key; 7] = [
-        Key { name: "mount", kind: ValueKind::Blocks(&INNER), presence: Presence::Optional },
-        Key { name: "command", kind: ValueKind::Str, presence: Presence::Required },
-        Key { name: "args", kind: ValueKind::TextList, presence: Presence::Optional },
-        Key { name: "count", kind: ValueKind::Number, presence: Presence::Optional },
-        Key { name: "flag", kind: ValueKind::Bool, presence: Presence::Optional },
-        Key { name: "after", kind: ValueKind::Duration, presence: Presence::Optional },
-        Key { name: "labels", kind: ValueKind::Map, presence: Presence::Optional },
+    const INNER: [ConfigKey; 1] = [ConfigKey { name: "size", kind: ValueKind::Number, presence: Presence::Required }];
+    const KEYS: [ConfigKey; 7] = [
+        ConfigKey { name: "mount", kind: ValueKind::Blocks(&INNER), presence: Presence::Optional },
+        ConfigKey { name: "command", kind: ValueKind::Str, presence: Presence::Required },
+        ConfigKey { name: "args", kind: ValueKind::StringList, presence: Presence::Optional },
+        ConfigKey { name: "count", kind: ValueKind::Number, presence: Presence::Optional },
+        ConfigKey { name: "flag", kind: ValueKind::Bool, presence: Presence::Optional },
+        ConfigKey { name: "after", kind: ValueKind::Duration, presence: Presence::Optional },
+        ConfigKey { name: "labels", kind: ValueKind::Map, presence: Presence::Optional },
     ];
 
     fn assert_rejected(config: Value, expected: &str) {
@@ -414,7 +414,7 @@ mod tests {
             "command": "x", "args": ["a", 1, true], "count": "3", "flag": "true", "after": "1m30s",
             "labels": [{"a": "b"}, {"c": 4}], "mount": [{"size": "1"}, {"size": 2}],
         }]);
-        let reader = ConfigReader::interpolated("d", &KEYS, &config).unwrap();
+        let reader = ConfigReader::from_interpolated("d", &KEYS, &config).unwrap();
         assert_eq!(reader.string("command"), "x");
         assert_eq!(reader.strings("args"), ["a", "1", "true"]);
         assert_eq!(reader.number("count"), Some(3));
@@ -437,6 +437,6 @@ mod tests {
         );
         assert_eq!(reader.map("labels"), BTreeMap::from([("b".into(), "c".into())]));
         assert_eq!(reader.blocks("mount", &INNER).unwrap().len(), 1);
-        assert!(ConfigReader::interpolated("d", &KEYS, &config).is_err());
+        assert!(ConfigReader::from_interpolated("d", &KEYS, &config).is_err());
     }
 }

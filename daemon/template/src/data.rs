@@ -89,7 +89,7 @@ fn sorted_tags<'a>(tags: impl Iterator<Item = &'a str>) -> Value {
 }
 
 /// The result of `services` and `nomadServices`.
-fn service_names(value: Option<&nomadd_model::DataValue>) -> Value {
+fn service_list_value(value: Option<&nomadd_model::SubscriptionValue>) -> Value {
     let mut services: Vec<_> = value.iter().flat_map(|value| &value.services).collect();
     services.sort_by_key(|service| &service.service_name);
     Value::list(services.into_iter().map(|service| {

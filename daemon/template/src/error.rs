@@ -61,7 +61,7 @@ impl TemplateError {
 
     /// Appends a hint if an action (`{{ … }}`) on the line of a syntax error contains an invisible or typographic
     /// character.
-    pub(crate) fn with_lookalike_hint(mut self, text: &str, left_delim: &str, right_delim: &str) -> Self {
+    pub(crate) fn with_confusable_char_hint(mut self, text: &str, left_delim: &str, right_delim: &str) -> Self {
         let position = self.position.filter(|_| self.kind == ErrorKind::Syntax);
         let line = position.and_then(|position| text.lines().nth(position.line.saturating_sub(1))).unwrap_or_default();
         let mut actions = line.split(left_delim).skip(1).map(|rest| rest.split(right_delim).next().unwrap_or(rest));

@@ -104,7 +104,7 @@ pub(crate) fn call_method(receiver: &Value, name: &str, call: &Call<'_>) -> Opti
 }
 
 /// Sets a key of a map, unless the map would then contain itself.
-pub(crate) fn insert_checked(map: &Rc<Map>, key: &str, value: &Value) -> CallResult<()> {
+pub(crate) fn insert_unless_cyclic(map: &Rc<Map>, key: &str, value: &Value) -> CallResult<()> {
     if value.contains_map(map) {
         fail!("a map cannot contain itself");
     }

@@ -28,7 +28,7 @@ pub(crate) fn parse<'a>(
     left_delim: &str,
     right_delim: &str,
 ) -> Result<ParsedTemplate<'a>, TemplateError> {
-    blocks::check(text, left_delim, right_delim)?;
+    blocks::check_balanced(text, left_delim, right_delim)?;
     let (root, named_templates) =
         Parser::new(text, left_delim, right_delim).and_then(Parser::parse).map_err(syntax_error)?;
     let named_templates = named_templates.into_iter().map(|define| (define.name.to_string(), define.body)).collect();

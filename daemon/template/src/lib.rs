@@ -39,7 +39,7 @@ pub fn check(text: &str, engine: Engine, left_delim: &str, right_delim: &str) ->
         Engine::Go => go::parse(text, left, right).map(drop),
         Engine::Tera => tera::check(text, left, right),
     });
-    outcome.and_then(|result| result).map_err(|error| error.truncated().with_lookalike_hint(text, left, right))
+    outcome.and_then(|result| result).map_err(|error| error.truncated().with_confusable_char_hint(text, left, right))
 }
 
 /// Runs one pass of a template. Without `sockaddr`, the function of that name fails.
@@ -55,7 +55,7 @@ fn render_on_current_thread(request: Request, inputs: Inputs, sockaddr: Option<S
             Engine::Go => go::parse(text, left, right).and_then(|parsed| go::render(&parsed, &pass)),
             Engine::Tera => tera::render(&pass, left, right),
         };
-        output.map_err(|error| error.with_lookalike_hint(text, left, right))
+        output.map_err(|error| error.with_confusable_char_hint(text, left, right))
     });
     pass.finish(output)
 }

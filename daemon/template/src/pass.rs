@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nomadd_model::{Bytes, DataKey, DataValue, Redacted};
+use nomadd_model::{Bytes, Redacted, SubscriptionKey, SubscriptionValue};
 
 use crate::data::secret_values;
 use crate::error::{CallResult, ErrorKind, TemplateError, fail};
@@ -22,7 +22,7 @@ pub(crate) struct RenderPass {
 
 #[derive(Default)]
 struct Dependencies {
-    data_keys: BTreeSet<DataKey>,
+    subscription_keys: BTreeSet<SubscriptionKey>,
     files: BTreeSet<String>,
     secrets: BTreeSet<SecretQuery>,
     missing: BTreeSet<String>,
@@ -30,7 +30,7 @@ struct Dependencies {
 
 impl Dependencies {
     fn is_over_limit(&self) -> bool {
-        self.data_keys.len() + self.files.len() + self.secrets.len() > MAX_DEPENDENCIES
+        self.subscription_keys.len() + self.files.len() + self.secrets.len() > MAX_DEPENDENCIES
     }
 }
 
@@ -45,13 +45,13 @@ impl RenderPass {
 
     /// Returns the cluster data (such as a service or a variable) that `key` names. If it has not been fetched yet,
     /// `name` is recorded as missing.
-    pub fn read(&self, key: DataKey, name: &str) -> Option<&DataValue> {
+    pub fn read(&self, key: SubscriptionKey, name: &str) -> Option<&SubscriptionValue> {
         let value = self.inputs.data.get(&key);
         let mut dependencies = self.dependencies();
         if dependencies.is_over_limit() {
             return None;
         }
-        dependencies.data_keys.insert(key);
+        dependencies.subscription_keys.insert(key);
         if value.is_none() {
             dependencies.missing.insert(name.to_owned());
         }
@@ -89,7 +89,7 @@ impl RenderPass {
         }
     }
 
-    pub fn check_enabled(&self, function: &str) -> CallResult<()> {
+    pub fn check_function_enabled(&self, function: &str) -> CallResult<()> {
         if self.request.function_denylist.iter().any(|glob| matches_glob(glob, function)) {
             fail!("function is disabled by the client's template.function_denylist");
         }
@@ -102,14 +102,14 @@ impl RenderPass {
             let message = format!("the template reads more than {MAX_DEPENDENCIES} services, variables and files");
             return RenderResult::failed(TemplateError::new(ErrorKind::Limit, message));
         }
-        let Dependencies { data_keys, files, secrets, missing } = dependencies;
+        let Dependencies { subscription_keys, files, secrets, missing } = dependencies;
         let output = match output {
             // Missing data reads as empty, so an error of such a pass may disappear when the data arrives.
             Ok(_) | Err(TemplateError { kind: ErrorKind::Execution, .. }) if !missing.is_empty() => Ok(None),
             Ok(bytes) => Ok(Some(Redacted(Bytes(bytes)))),
             Err(error) => Err(self.redact_error(error).truncated()),
         };
-        RenderResult { output, data_keys, files, secrets, missing }
+        RenderResult { output, subscription_keys, files, secrets, missing }
     }
 
     fn redact_error(&self, error: TemplateError) -> TemplateError {
@@ -118,11 +118,11 @@ impl RenderPass {
         let tokens =
             self.request.env.iter().filter(|(name, _)| *name == "VAULT_TOKEN" || name.starts_with("NOMAD_TOKEN"));
         let values = variables.flat_map(|variable| variable.items.values()).chain(&vault_values);
-        let entries = self.inputs.data.values().flat_map(|value| &value.entries);
+        let kv_entries = self.inputs.data.values().flat_map(|value| &value.entries);
         let secrets: Vec<&str> = values
             .chain(tokens.map(|(_, token)| token))
             .map(String::as_str)
-            .chain(entries.filter_map(|entry| str::from_utf8(&entry.value.0.0).ok()))
+            .chain(kv_entries.filter_map(|entry| str::from_utf8(&entry.value.0.0).ok()))
             .collect();
         if secrets.is_empty() && self.inputs.files.is_empty() {
             return error;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nomadd_model::{Bytes, DataKey, DataValue, Redacted};
+use nomadd_model::{Bytes, Redacted, SubscriptionKey, SubscriptionValue};
 use serde::{Deserialize, Serialize};
 
 use crate::error::TemplateError;
@@ -112,7 +112,7 @@ impl std::fmt::Display for SecretQuery {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Inputs {
     /// Services, nodes and variables.
-    pub data: BTreeMap<DataKey, Arc<DataValue>>,
+    pub data: BTreeMap<SubscriptionKey, Arc<SubscriptionValue>>,
     /// The files for `file`, by its argument: the content or the read error.
     pub files: Redacted<BTreeMap<String, Result<Bytes, String>>>,
     /// Vault's responses, in JSON.
@@ -126,7 +126,7 @@ pub struct RenderResult {
     pub output: Result<Option<Redacted<Bytes>>, TemplateError>,
     /// The data that the pass read or tried to read.
     #[serde(rename = "used")]
-    pub data_keys: BTreeSet<DataKey>,
+    pub subscription_keys: BTreeSet<SubscriptionKey>,
     /// The files that the pass read or tried to read.
     pub files: BTreeSet<String>,
     /// The Vault requests of the pass.
@@ -149,7 +149,7 @@ impl RenderResult {
     fn without_dependencies(output: Result<Option<Redacted<Bytes>>, TemplateError>) -> Self {
         Self {
             output,
-            data_keys: BTreeSet::new(),
+            subscription_keys: BTreeSet::new(),
             files: BTreeSet::new(),
             secrets: BTreeSet::new(),
             missing: BTreeSet::new(),

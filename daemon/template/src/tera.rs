@@ -37,7 +37,7 @@ pub(crate) fn render(pass: &Arc<RenderPass>, left_delim: &str, right_delim: &str
 }
 
 fn compile(text: &str, left_delim: &str, right_delim: &str, pass: &Arc<RenderPass>) -> Result<Tera, TemplateError> {
-    check_cost(text)?;
+    check_compile_cost(text)?;
     let mut tera = Tera::default();
     let delimiters = Delimiters {
         variable_start: left_delim.to_owned().into(),
@@ -53,7 +53,7 @@ fn compile(text: &str, left_delim: &str, right_delim: &str, pass: &Arc<RenderPas
     Ok(tera)
 }
 
-fn check_cost(text: &str) -> Result<(), TemplateError> {
+fn check_compile_cost(text: &str) -> Result<(), TemplateError> {
     // Counts the characters that can precede a name that tera resolves, inside or outside a tag.
     let count_references = |text: &str| {
         text.matches(['(', '|', '<']).count()

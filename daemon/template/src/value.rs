@@ -48,7 +48,7 @@ pub(crate) struct Record {
     pub type_name: &'static str,
     pub fields: Vec<(&'static str, Value)>,
     /// What its `String` method returns, if it has one.
-    pub text: Option<Rc<str>>,
+    pub display_text: Option<Rc<str>>,
 }
 
 /// The Go type of a variable's item, which coerces to its value wherever a string is expected.
@@ -115,12 +115,12 @@ impl Value {
     }
 
     pub fn record(type_name: &'static str, fields: Vec<(&'static str, Value)>) -> Self {
-        Self::Record(Rc::new(Record { type_name, fields, text: None }))
+        Self::Record(Rc::new(Record { type_name, fields, display_text: None }))
     }
 
     /// A record that implements Go's `Stringer` and prints as `text`.
-    pub fn stringer(type_name: &'static str, text: &str, fields: Vec<(&'static str, Value)>) -> Self {
-        Self::Record(Rc::new(Record { type_name, fields, text: Some(text.into()) }))
+    pub fn stringer_record(type_name: &'static str, text: &str, fields: Vec<(&'static str, Value)>) -> Self {
+        Self::Record(Rc::new(Record { type_name, fields, display_text: Some(text.into()) }))
     }
 
     /// An item of the variable `parent`.
@@ -128,7 +128,7 @@ impl Value {
         let metadata = parent.field("Metadata").unwrap_or(Self::Nil);
         let fields =
             vec![("Key", key.into()), ("Value", value.into()), ("Metadata", metadata), ("Parent", parent.clone())];
-        Self::stringer(VARIABLE_ITEM_TYPE, value, fields)
+        Self::stringer_record(VARIABLE_ITEM_TYPE, value, fields)
     }
 
     pub fn from_bytes(bytes: Vec<u8>) -> Self {
@@ -146,7 +146,7 @@ impl Value {
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Self::Str(text) => Some(text),
-            Self::Record(record) if record.type_name == VARIABLE_ITEM_TYPE => record.text.as_deref(),
+            Self::Record(record) if record.type_name == VARIABLE_ITEM_TYPE => record.display_text.as_deref(),
             _ => None,
         }
     }
@@ -231,7 +231,7 @@ impl fmt::Display for Value {
             Self::Bytes(bytes) => f.write_str(&String::from_utf8_lossy(bytes)),
             Self::List(items) => write_spaced(f, "[", items.iter(), "]"),
             Self::Map(map) => write_spaced(f, "map[", map.pairs().iter().map(|(k, v)| format!("{k}:{v}")), "]"),
-            Self::Record(record) => match &record.text {
+            Self::Record(record) => match &record.display_text {
                 Some(text) => f.write_str(text),
                 None => write_spaced(f, "{", record.fields.iter().map(|(_, value)| value), "}"),
             },

@@ -27,7 +27,7 @@ const MAX_MEMORY_BYTES: u64 = 512 << 20;
 static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 
 /// Declares that this binary calls [`main`] when it is started as [`PROGRAM_NAME`].
-pub fn declare_available() {
+pub fn declare_built_in() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
 }
 

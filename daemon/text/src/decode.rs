@@ -48,11 +48,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
         let (line, column) = position_after(&content[..offset]);
         return Err(DecodeError::Binary { line, column });
     }
-    decoded.map(|text| if has_cr_line_ends(&text) { normalize(&text).into_owned() } else { text })
+    decoded.map(|text| if has_cr_line_ends(&text) { normalize_bom_and_newlines(&text).into_owned() } else { text })
 }
 
 /// Applies the byte order mark and line end rules of [`decode`] to text that did not come through it.
-pub fn normalize(text: &str) -> Cow<'_, str> {
+pub fn normalize_bom_and_newlines(text: &str) -> Cow<'_, str> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if has_cr_line_ends(text) {
         Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n"))

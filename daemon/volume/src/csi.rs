@@ -11,4 +11,4 @@ pub mod wire;
 pub use client::{CallError, CsiClient};
 pub use fingerprint::{PluginKind, fingerprint};
 pub use publisher::{GrantedClaim, Publisher};
-pub use registry::{Plugin, PluginRole, Registry};
+pub use registry::{Plugin, PluginRegistry, PluginRole};

@@ -18,7 +18,7 @@ pub const DEFAULT_PLUGIN: &str = mkdir::ID;
 
 /// The directories of host volumes and their plugins, and the node details that are passed to plugins.
 #[derive(Clone, Debug)]
-pub struct HostSettings {
+pub struct HostVolumeSettings {
     /// Where the agent stores its volume records.
     pub records_dir: PathBuf,
     /// Where plugins create volumes.
@@ -34,14 +34,14 @@ pub struct HostSettings {
 /// The dynamic host volumes of this node.
 #[derive(Debug)]
 pub struct HostVolumes {
-    settings: HostSettings,
+    settings: HostVolumeSettings,
     records: RecordStore,
     name_locks: KeyedLock,
 }
 
 impl HostVolumes {
     /// Creates the manager without accessing the disk.
-    pub fn new(settings: HostSettings) -> Self {
+    pub fn new(settings: HostVolumeSettings) -> Self {
         Self { records: RecordStore(settings.records_dir.clone()), settings, name_locks: KeyedLock::default() }
     }
 

@@ -10,4 +10,4 @@ pub mod mount;
 mod records;
 
 pub use error::Error;
-pub use records::path_component;
+pub use records::escape_path_component;

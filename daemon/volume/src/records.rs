@@ -15,7 +15,7 @@ use crate::error::{Error, run_blocking};
 const MAX_COMPONENT_BYTES: usize = 200;
 
 /// Turns any text into one path component. Ordinary IDs stay as they are.
-pub fn path_component(text: &str) -> String {
+pub fn escape_path_component(text: &str) -> String {
     let mut name = String::new();
     for (index, byte) in text.bytes().enumerate() {
         if byte.is_ascii_alphanumeric() || b"-_[]".contains(&byte) || (byte == b'.' && index > 0) {
@@ -95,7 +95,7 @@ impl RecordStore {
     }
 
     fn path(&self, key: &str) -> PathBuf {
-        self.0.join(format!("{}.json", path_component(key)))
+        self.0.join(format!("{}.json", escape_path_component(key)))
     }
 }
 
@@ -105,10 +105,10 @@ mod tests {
 
     #[test]
     fn any_text_becomes_one_distinct_component() {
-        assert_eq!(path_component("es-data[0].a"), "es-data[0].a");
-        assert_eq!(path_component("../a b%"), "%2E.%2Fa%20b%25");
-        assert!(!path_component("").is_empty());
-        let [first, second] = ["a", "b"].map(|end| path_component(&("/".repeat(500) + end)));
+        assert_eq!(escape_path_component("es-data[0].a"), "es-data[0].a");
+        assert_eq!(escape_path_component("../a b%"), "%2E.%2Fa%20b%25");
+        assert!(!escape_path_component("").is_empty());
+        let [first, second] = ["a", "b"].map(|end| escape_path_component(&("/".repeat(500) + end)));
         assert!(first != second && first.len() < 250);
     }
 }

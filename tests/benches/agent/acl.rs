@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use nomadd_tests::acl::{ACL_ENABLED, Token};
 use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
-use nomadd_tests::cluster::{client, server};
+use nomadd_tests::cluster::{prepare_client, prepare_server};
 use nomadd_tests::load::http::Connection;
 use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
@@ -60,8 +60,8 @@ async fn measure_rates(agent: &Agent, token: &str, round: usize) -> (f64, f64) {
 
 /// The time from deleting a token on a server until a streaming HTTP response that it authorised on a client is closed.
 pub async fn revocation() {
-    let mut servers = [server("s1", 1, "")];
-    let mut node = client("c1", &servers);
+    let mut servers = [prepare_server("s1", 1, "")];
+    let mut node = prepare_client("c1", &servers);
     for agent in [&mut servers[0], &mut node] {
         let text = std::fs::read_to_string(agent.path().join("agent.hcl")).expect("the configuration");
         agent.write_file("agent.hcl", &(text + ACL_ENABLED));

@@ -139,7 +139,8 @@ pub async fn follower_write_throughput() {
 
 /// Each of 1,024 nodes sends events of 1 KiB, one at a time.
 async fn node_event_throughput(follower: &str, files: TlsFiles) {
-    let network = Network::new(NetworkConfig::with_tls("global", files), Runtime::real(2)).expect("certificates");
+    let network = Network::new(NetworkConfig::with_tls("global", files), Runtime::with_blocking_threads(2))
+        .expect("certificates");
     let connection = network.connection(follower, TrafficClass::SmallRpcs);
     let mut nodes = Vec::new();
     for number in 1..=IN_FLIGHT {
@@ -231,7 +232,7 @@ pub async fn client_join_and_idle_cost() {
     let rpc_addresses: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();
     let nodes = SimulatedNodes::start(NODES, &rpc_addresses);
     assert!(nodes.wait_for_count("subscribed", NODES as u64, Duration::from_secs(180)).await, "{}", nodes.counts());
-    let mut client = nomadd_tests::cluster::client("c1", &cluster.servers);
+    let mut client = nomadd_tests::cluster::prepare_client("c1", &cluster.servers);
     let started_at = Instant::now();
     client.spawn();
     wait_until("the client is ready", || async {

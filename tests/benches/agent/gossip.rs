@@ -64,7 +64,7 @@ pub async fn failure_detection_time() {
         let mut samples = Vec::new();
         for client in &clients[..6] {
             let started_at = Instant::now();
-            lab.set_link(client, false);
+            lab.set_link_up(client, false);
             while !nodes_with_status(&server, "down")
                 .await
                 .expect("the server responds")

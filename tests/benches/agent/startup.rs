@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary_path};
 
 use super::report::{GoalDirection, print_result};
 use super::throughput::register_jobs;
@@ -64,7 +64,7 @@ pub async fn cli_latency() {
     let mut samples = Vec::new();
     for _ in 0..40 {
         let started = Instant::now();
-        let output = std::process::Command::new(binary("nomadctl"))
+        let output = std::process::Command::new(binary_path("nomadctl"))
             .args(["job", "status"])
             .env("NOMAD_ADDR", agent.address())
             .output();

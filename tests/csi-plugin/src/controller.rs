@@ -1,6 +1,6 @@
 //! The controller service of the test CSI plugin.
 
-use nomadd_volume::csi::wire::{self, Empty, Map, Topology, access_mode};
+use nomadd_volume::csi::wire::{self, Empty, StringMap, Topology, access_mode};
 use nomadd_volume::mount::remove_tree;
 use tonic::Status;
 
@@ -78,7 +78,7 @@ pub fn publish(
         return Err(Status::failed_precondition(format!("{volume_id} is attached to the node {other}")));
     }
     volume.attachments.insert(node_id.clone(), readonly);
-    Ok(wire::ControllerPublishResponse { publish_context: Map::from([("attached-to".to_owned(), node_id)]) })
+    Ok(wire::ControllerPublishResponse { publish_context: StringMap::from([("attached-to".to_owned(), node_id)]) })
 }
 
 pub fn unpublish(store: &mut Store<'_>, request: wire::ControllerUnpublishRequest) -> RpcResult<Empty> {

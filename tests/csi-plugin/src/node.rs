@@ -20,7 +20,8 @@ pub fn stage(store: &mut Store<'_>, request: wire::NodeStageRequest) -> Result<E
     let options = store.options;
     options.authenticate(&request.secrets)?;
     let is_attached = store.volume(id)?.attachments.contains_key(&options.node_id);
-    if options.attach && !(is_attached && request.publish_context.get("attached-to") == Some(&options.node_id)) {
+    if options.supports_attach && !(is_attached && request.publish_context.get("attached-to") == Some(&options.node_id))
+    {
         return Err(Status::failed_precondition(format!("{id} is not attached to the node {}", options.node_id)));
     }
     if !mount::is_mount_point(staging)? {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
-use nomadd_volume::csi::wire::{Map, Topology};
+use nomadd_volume::csi::wire::{StringMap, Topology};
 use tonic::Status;
 
 const USAGE: &str = "usage: nomadd-csi-plugin --root DIR [--endpoint unix://PATH] [--node-id ID] [--mode OCTAL] \
@@ -21,20 +21,21 @@ pub struct Options {
     /// The permissions of new volumes.
     pub mode: u32,
     /// The topology segments of this node, and of volumes that are created without a topology requirement.
-    pub topology: Map,
+    pub topology: StringMap,
     /// The secrets that every call with a `secrets` field must include.
-    pub secrets: Map,
+    pub secrets: StringMap,
     /// Whether an unknown volume ID is treated as an existing, empty volume.
-    pub create_unknown: bool,
+    pub create_unknown_volumes: bool,
     /// Whether the controller attaches volumes to nodes.
-    pub attach: bool,
+    pub supports_attach: bool,
 }
 
 impl Options {
     /// Reads the arguments; `endpoint` is the value of `CSI_ENDPOINT`.
     pub fn parse(arguments: impl IntoIterator<Item = String>, mut endpoint: Option<String>) -> anyhow::Result<Self> {
         let (mut root, mut node_id, mut mode) = (None, "node".to_owned(), 0o755);
-        let (mut topology, mut secrets, mut create_unknown, mut attach) = (Map::new(), Map::new(), false, true);
+        let (mut topology, mut secrets, mut create_unknown_volumes, mut supports_attach) =
+            (StringMap::new(), StringMap::new(), false, true);
         let mut arguments = arguments.into_iter();
         while let Some(flag) = arguments.next() {
             let mut value = || arguments.next().with_context(|| format!("{flag} needs a value; {USAGE}"));
@@ -45,22 +46,22 @@ impl Options {
                 "--mode" => mode = u32::from_str_radix(&value()?, 8).context("--mode is an octal number")?,
                 "--topology" => topology.extend([parse_key_value(&value()?)?]),
                 "--secret" => secrets.extend([parse_key_value(&value()?)?]),
-                "--create-unknown" => create_unknown = true,
-                "--no-attach" => attach = false,
+                "--create-unknown" => create_unknown_volumes = true,
+                "--no-attach" => supports_attach = false,
                 _ => bail!("unknown argument {flag:?}; {USAGE}"),
             }
         }
         let root = root.context(USAGE)?;
         let endpoint = endpoint.context("neither --endpoint nor CSI_ENDPOINT is set")?;
         let socket = endpoint.strip_prefix("unix://").unwrap_or(&endpoint).into();
-        Ok(Self { root, socket, node_id, mode, topology, secrets, create_unknown, attach })
+        Ok(Self { root, socket, node_id, mode, topology, secrets, create_unknown_volumes, supports_attach })
     }
 
     pub(crate) fn topology(&self) -> Option<Topology> {
         (!self.topology.is_empty()).then(|| Topology { segments: self.topology.clone() })
     }
 
-    pub(crate) fn authenticate(&self, provided: &Map) -> Result<(), Status> {
+    pub(crate) fn authenticate(&self, provided: &StringMap) -> Result<(), Status> {
         match self.secrets.iter().find(|(key, value)| provided.get(*key) != Some(value)) {
             Some((key, _)) => Err(Status::unauthenticated(format!("the secret {key} is missing or wrong"))),
             None => Ok(()),

@@ -153,7 +153,7 @@ fn controller_capabilities(store: &mut Store<'_>, _: Empty) -> Result<wire::Serv
     use controller_rpc::*;
     let base =
         [CREATE_DELETE_VOLUME, LIST_VOLUMES, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME];
-    Ok(capabilities(base.into_iter().chain(store.options.attach.then_some(PUBLISH_UNPUBLISH_VOLUME))))
+    Ok(capabilities(base.into_iter().chain(store.options.supports_attach.then_some(PUBLISH_UNPUBLISH_VOLUME))))
 }
 
 fn node_info(store: &mut Store<'_>, _: Empty) -> Result<wire::NodeInfo, Status> {

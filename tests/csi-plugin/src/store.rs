@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use nomadd_volume::csi::wire::Map;
+use nomadd_volume::csi::wire::StringMap;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -25,7 +25,7 @@ pub struct State {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Volume {
     pub capacity: i64,
-    pub topology: Vec<Map>,
+    pub topology: Vec<StringMap>,
     /// The nodes to which the volume is attached, each with whether that is read-only.
     pub attachments: BTreeMap<String, bool>,
 }
@@ -62,11 +62,11 @@ impl<'a> Store<'a> {
     }
 
     pub fn volume_path(&self, id: &str) -> PathBuf {
-        self.options.root.join("volumes").join(nomadd_volume::path_component(id))
+        self.options.root.join("volumes").join(nomadd_volume::escape_path_component(id))
     }
 
     pub fn snapshot_path(&self, id: &str) -> PathBuf {
-        self.options.root.join("snapshots").join(nomadd_volume::path_component(id))
+        self.options.root.join("snapshots").join(nomadd_volume::escape_path_component(id))
     }
 
     pub fn add_volume(&mut self, id: &str, volume: Volume) -> io::Result<()> {
@@ -77,7 +77,7 @@ impl<'a> Store<'a> {
     }
 
     pub fn volume(&mut self, id: &str) -> Result<&mut Volume, Status> {
-        if self.options.create_unknown && !self.state.volumes.contains_key(id) {
+        if self.options.create_unknown_volumes && !self.state.volumes.contains_key(id) {
             self.add_volume(id, Volume { capacity: DEFAULT_CAPACITY, ..Volume::default() })?;
         }
         self.state.volumes.get_mut(id).ok_or_else(|| Status::not_found(format!("there is no volume {id}")))

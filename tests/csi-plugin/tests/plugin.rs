@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use nomadd_model::{AllocationId, CSIInfo, CSISnapshot, CSIVolume, CSIVolumeCapability, Redacted, VolumeUsage};
 use nomadd_runtime::Tasks;
-use nomadd_volume::csi::{CsiClient, GrantedClaim, Plugin, PluginKind, Publisher, Registry, controller, fingerprint};
+use nomadd_volume::csi::{
+    CsiClient, GrantedClaim, Plugin, PluginKind, PluginRegistry, Publisher, controller, fingerprint,
+};
 use nomadd_volume::mount;
 
 const ALLOC_A: AllocationId = AllocationId::from_random([1; 16]);
@@ -20,7 +22,7 @@ const ALLOC_B: AllocationId = AllocationId::from_random([2; 16]);
 /// A node with the plugin. The test's thread and its child processes run in a private mount namespace.
 struct TestNode {
     root: tempfile::TempDir,
-    plugins: Arc<Registry>,
+    plugins: Arc<PluginRegistry>,
     process: Option<Child>,
 }
 
@@ -138,7 +140,7 @@ async fn volume_is_unstaged_after_its_last_user_even_across_an_agent_restart() {
     }
 
     let publisher = node.open_publisher().await;
-    assert_eq!(publisher.restore(ALLOC_A, "data").await.unwrap(), Some(first));
+    assert_eq!(publisher.find_published_mount(ALLOC_A, "data").await.unwrap(), Some(first));
     publisher.expand(ALLOC_A, &volume, &usage()).await.unwrap();
     assert_eq!(node.call_count("NodeExpandVolume"), 1);
     publisher.unpublish(ALLOC_A).await.unwrap();
@@ -161,7 +163,7 @@ async fn every_step_resumes_after_a_crash_of_the_plugin_and_the_agent() {
             node.inject_fault(call, fault);
             let error = node.open_publisher().await.publish(claim.clone()).await.unwrap_err();
             assert!(error.is_transient(), "{error}");
-            assert_eq!(node.open_publisher().await.restore(ALLOC_A, "data").await.unwrap(), None);
+            assert_eq!(node.open_publisher().await.find_published_mount(ALLOC_A, "data").await.unwrap(), None);
             node.start_plugin().await;
         }
         let file = node.open_publisher().await.publish(claim).await.unwrap().join("file");

@@ -15,7 +15,7 @@ fn write_u32(bytes: &mut [u8], offset: usize, value: u32) {
 }
 
 /// Repairs a Raft log segment: header, batches, records.
-pub fn segment(bytes: &mut [u8]) {
+pub fn in_log_segment(bytes: &mut [u8]) {
     let Some(salt) = read_u32(bytes, 48).filter(|_| bytes.len() >= 64) else { return };
     let salt = salt as u32;
     write_u32(bytes, 60, crc32c(&bytes[..60]));
@@ -38,7 +38,7 @@ pub fn segment(bytes: &mut [u8]) {
 }
 
 /// Repairs the encoded state inside a snapshot: frames of format, type, length, checksum.
-pub fn frames(bytes: &mut [u8]) {
+pub fn in_state_frames(bytes: &mut [u8]) {
     let mut offset = 0;
     while let Some(length) = read_u32(bytes, offset + 2) {
         let end = offset + 10 + length;
@@ -52,7 +52,7 @@ pub fn frames(bytes: &mut [u8]) {
 }
 
 /// Repairs a snapshot file: header, chunks, trailer.
-pub fn archive(bytes: &mut [u8]) {
+pub fn in_snapshot_file(bytes: &mut [u8]) {
     let Some(length) = read_u32(bytes, 8).filter(|length| 16 + length <= bytes.len()) else { return };
     write_u32(bytes, 12, crc32c(&bytes[16..16 + length]));
     let mut offset = 16 + length;

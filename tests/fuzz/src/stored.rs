@@ -3,7 +3,7 @@
 //!
 //! Each input is tried as it is and again with repaired checksums, since few mutations would get past them.
 
-use nomadd_executor::record::Record;
+use nomadd_executor::record::KeyValueRecord;
 use nomadd_model::Time;
 use nomadd_state::{Command, State, snapshot as stored};
 
@@ -13,7 +13,7 @@ use crate::fix_checksums;
 pub fn log_segment(data: &[u8]) -> bool {
     let _unrepaired = nomadd_raft::check_segment(data);
     let mut repaired = data.to_vec();
-    fix_checksums::segment(&mut repaired);
+    fix_checksums::in_log_segment(&mut repaired);
     nomadd_raft::check_segment(&repaired).is_ok()
 }
 
@@ -35,7 +35,7 @@ pub fn command(data: &[u8]) -> bool {
 pub fn snapshot(data: &[u8]) -> bool {
     let _unrepaired = stored::read(data);
     let mut repaired = data.to_vec();
-    fix_checksums::frames(&mut repaired);
+    fix_checksums::in_state_frames(&mut repaired);
     let Ok(state) = stored::read(repaired.as_slice()) else { return false };
     let serialized = serialize_state(&state);
     let round_tripped = stored::read(serialized.as_slice());
@@ -54,7 +54,7 @@ fn serialize_state(state: &State) -> Vec<u8> {
 pub fn archive(data: &[u8]) -> bool {
     let _unrepaired = nomadd_raft::archive::inspect(data);
     let mut repaired = data.to_vec();
-    fix_checksums::archive(&mut repaired);
+    fix_checksums::in_snapshot_file(&mut repaired);
     let Ok(info) = nomadd_raft::archive::inspect(repaired.as_slice()) else { return false };
     assert!(info.size <= repaired.len() as u64, "the reported size does not exceed the input");
     true
@@ -62,17 +62,17 @@ pub fn archive(data: &[u8]) -> bool {
 
 /// A record between agent and executor, as a file and as a frame on a socket.
 pub fn executor_record(data: &[u8]) -> bool {
-    let decoded = Record::decode(data);
+    let decoded = KeyValueRecord::decode(data);
     if let Ok(record) = &decoded {
         assert_eq!(record.encode(), data, "a record encodes to the bytes it was decoded from");
         let _version = record.check_version();
     }
     let mut buffer = data.to_vec();
-    while let Ok(Some(_)) = Record::take_frame(&mut buffer) {}
-    let mut wrapper = Record::new("fuzz");
+    while let Ok(Some(_)) = KeyValueRecord::take_frame(&mut buffer) {}
+    let mut wrapper = KeyValueRecord::new("fuzz");
     wrapper.push_bytes("data", data);
-    let round_tripped =
-        Record::decode(&wrapper.encode()).unwrap_or_else(|error| panic!("a record can hold arbitrary bytes: {error}"));
+    let round_tripped = KeyValueRecord::decode(&wrapper.encode())
+        .unwrap_or_else(|error| panic!("a record can hold arbitrary bytes: {error}"));
     assert_eq!(round_tripped.get_bytes("data"), Some(data));
     decoded.is_ok()
 }

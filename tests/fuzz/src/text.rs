@@ -76,8 +76,8 @@ pub fn agent_config(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let mut parsed = false;
     for name in ["fuzz.hcl", "fuzz.json", "fuzz"] {
-        let source = nomadd_config::Source { name: name.into(), text: text.into() };
-        for mode in [Mode::Configured, Mode::Development] {
+        let source = nomadd_config::SourceFile { name: name.into(), text: text.into() };
+        for mode in [Mode::Normal, Mode::Development] {
             match nomadd_config::load(mode, std::slice::from_ref(&source), &[], &interfaces()) {
                 Ok(loaded) => {
                     drop(loaded.warnings.iter().map(ToString::to_string).collect::<Vec<_>>());

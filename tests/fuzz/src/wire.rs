@@ -8,17 +8,17 @@ use nomadd_rpc::{
 
 /// A gossip datagram, delivered to a member of a gossip pool.
 pub fn gossip_packet(data: &[u8]) -> bool {
-    nomadd_gossip::check_packet(data)
+    nomadd_gossip::fuzz_packet(data)
 }
 
 /// A message of a gossip connection, delivered to a member of a gossip pool.
 pub fn gossip_message(data: &[u8]) -> bool {
-    nomadd_gossip::check_message(data)
+    nomadd_gossip::fuzz_message(data)
 }
 
 /// A Raft message.
 pub fn raft_message(data: &[u8]) -> bool {
-    nomadd_raft::check_message(data)
+    nomadd_raft::fuzz_message(data)
 }
 
 /// Asserts that a decoded value survives a round trip.

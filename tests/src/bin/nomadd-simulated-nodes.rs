@@ -28,7 +28,7 @@ fn main() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let settings = Settings { servers, nodes, connections: CONNECTIONS, first_node_number: 0, tls: None };
-        let counts = start(&settings, &Runtime::real(1))?;
+        let counts = start(&settings, &Runtime::with_blocking_threads(1))?;
         println!("{nodes} simulated nodes over {CONNECTIONS} connections per server; they do not gossip");
         loop {
             println!("{}", counts.to_json_line());

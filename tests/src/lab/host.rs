@@ -13,7 +13,7 @@ use nomadd_api::{Client, Request};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::agent::binary;
+use crate::agent::binary_path;
 use crate::ctl::CommandOutput;
 use crate::process;
 use crate::wait::wait_until;
@@ -61,7 +61,7 @@ impl Host {
     pub(super) fn boot(lab_dir: &Path, name: &str, number: u8) -> Self {
         let directory = lab_dir.join(name);
         std::fs::create_dir(&directory).expect("host names are unique");
-        let binaries = binary("nomadd");
+        let binaries = binary_path("nomadd");
         let mut init = Command::new("unshare")
             .args([
                 "--net",
@@ -293,7 +293,7 @@ impl Host {
         ));
     }
     /// Frees the space that `fill_disk` took.
-    pub fn remove_filler(&self, directory: &str) {
+    pub fn free_filled_disk(&self, directory: &str) {
         self.sh(&format!("rm -f {directory}/filler {directory}/filler2"));
     }
 }

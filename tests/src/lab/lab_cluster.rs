@@ -200,7 +200,7 @@ impl LabCluster {
         }
     }
     /// The task starts recorded so far.
-    pub fn start_log(&self) -> TaskStartLog {
+    pub fn task_start_log(&self) -> TaskStartLog {
         TaskStartLog::read(&self.lab.shared_dir())
     }
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Lab;
-use crate::agent::binary;
+use crate::agent::binary_path;
 use crate::ctl::CommandOutput;
 use crate::process;
 use crate::wait::wait_until;
@@ -86,7 +86,7 @@ impl SystemdHost {
     async fn power_on(number: u8, directory: PathBuf, cgroup: String) -> Self {
         let name = directory.file_name().expect("the directory has a name").to_owned();
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lab/boot.sh");
-        let binaries = binary("nomadd");
+        let binaries = binary_path("nomadd");
         let mut outer_shell = Command::new("bash")
             .args(["-c", OUTER_SCRIPT, "outside", &cgroup, "bash"])
             .arg(script)
@@ -185,7 +185,7 @@ impl SystemdHost {
             .await;
     }
     /// Kills the agent with SIGKILL and waits until systemd has restarted it and reports it active.
-    pub async fn kill_agent(&self) {
+    pub async fn kill_and_restart_agent(&self) {
         let old_pid = self.unit_property("nomadd", "MainPID").await;
         self.sh("systemctl kill -s KILL --kill-whom=main nomadd").await;
         wait_until("the agent is restarted", || async {

@@ -56,7 +56,7 @@ pub struct RunResult {
     /// Running allocations at the end of the run.
     pub allocations: usize,
     /// From the first registration until the last allocation is running.
-    pub seconds: f64,
+    pub running_seconds: f64,
     /// From the first registration to the last placement.
     pub placed_seconds: f64,
     /// Memory growth per allocation, of the server that grew most.
@@ -73,12 +73,14 @@ pub struct RunResult {
 
 impl std::fmt::Display for RunResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { allocations, seconds, placed_seconds, rss_bytes_per_allocation, running_after_restart, .. } = self;
+        let Self {
+            allocations, running_seconds, placed_seconds, rss_bytes_per_allocation, running_after_restart, ..
+        } = self;
         // Report the minimum, since no server may lack an allocation.
         let running_after_restart = running_after_restart.iter().min().copied().unwrap_or(0);
         write!(
             f,
-            "c1m allocations={allocations} seconds={seconds:.1} placed_seconds={placed_seconds:.1} \
+            "c1m allocations={allocations} seconds={running_seconds:.1} placed_seconds={placed_seconds:.1} \
              rss_bytes_per_allocation={rss_bytes_per_allocation:.0} recounted={running_after_restart}"
         )
     }
@@ -137,7 +139,7 @@ pub async fn run(scale: Scale, report: impl Fn(&str)) -> RunResult {
         }
         if running >= expected || load_started_at.elapsed() > scale.timeout {
             outcome.allocations = running;
-            outcome.seconds = now;
+            outcome.running_seconds = now;
             break;
         }
     }

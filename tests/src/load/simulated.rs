@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::agent::binary;
+use crate::agent::binary_path;
 
 /// A running process of simulated nodes; it is killed when this is dropped.
 pub struct SimulatedNodes {
@@ -19,7 +19,7 @@ pub struct SimulatedNodes {
 impl SimulatedNodes {
     /// Starts `nodes` nodes that use these servers (`HOST:PORT` of their RPC).
     pub fn start(nodes: usize, servers: &[String]) -> Self {
-        let mut child = Command::new(binary("nomadd-simulated-nodes"))
+        let mut child = Command::new(binary_path("nomadd-simulated-nodes"))
             .arg(nodes.to_string())
             .args(servers)
             .stdin(Stdio::null())

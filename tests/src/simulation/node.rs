@@ -184,8 +184,8 @@ impl SimulatedNode {
             let Ok(request) = encode(&request) else { return };
             if let Ok(mut updates) = self.servers.subscribe(Method::NodeAllocations, request).await {
                 while let Some(bytes) = updates.next_encoded().await {
-                    Counts::add(&self.counts.messages, 1);
-                    Counts::add(&self.counts.bytes, bytes.len() as u64);
+                    Counts::add(&self.counts.pushed_messages, 1);
+                    Counts::add(&self.counts.pushed_bytes, bytes.len() as u64);
                     match nomadd_rpc::decode::<AllocationsPush>(&bytes) {
                         Ok(pushed) => self.apply_push(pushed),
                         Err(error) => {
@@ -215,22 +215,22 @@ impl SimulatedNode {
         }
         let now = self.runtime.clock.now();
         for assigned in pushed.changed {
-            let assignment = assigned.allocation;
-            let should_run = assignment.desired_status == DesiredStatus::Run;
-            let client_status = match state.allocations.get(&assignment.id).map(|known| known.client_status) {
+            let allocation = assigned.allocation;
+            let should_run = allocation.desired_status == DesiredStatus::Run;
+            let client_status = match state.allocations.get(&allocation.id).map(|known| known.client_status) {
                 Some(ClientStatus::Running) if !should_run => {
-                    state.pending_updates.push(allocation_update(&assignment, ClientStatus::Complete, now));
+                    state.pending_updates.push(allocation_update(&allocation, ClientStatus::Complete, now));
                     Counts::add(&self.counts.stopped, 1);
                     ClientStatus::Complete
                 }
                 Some(status) => status,
-                None if should_run && !assignment.client_status.is_terminal() => {
-                    state.pending_updates.push(allocation_update(&assignment, ClientStatus::Running, now));
+                None if should_run && !allocation.client_status.is_terminal() => {
+                    state.pending_updates.push(allocation_update(&allocation, ClientStatus::Running, now));
                     ClientStatus::Running
                 }
-                None => assignment.client_status,
+                None => allocation.client_status,
             };
-            let AllocationSummary { id, alloc_modify_index, desired_status, .. } = assignment;
+            let AllocationSummary { id, alloc_modify_index, desired_status, .. } = allocation;
             state.allocations.insert(id, KnownAllocation { id, alloc_modify_index, desired_status, client_status });
         }
         let count_after = state.allocations.len();
@@ -260,7 +260,7 @@ impl SimulatedNode {
             while call::<_, NodeAllocationUpdateResponse>(&*self.servers, method, &request).await.is_err() {
                 self.back_off().await;
             }
-            Counts::add(&self.counts.batches, 1);
+            Counts::add(&self.counts.update_batches, 1);
             Counts::add(&self.counts.running, running as u64);
         }
     }

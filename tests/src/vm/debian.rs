@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Initrd, Kernel, OnReboot, VmConfig};
-use crate::agent::binary;
+use crate::agent::binary_path;
 
 /// Modules that containers and systemd need, and that the guest cannot load on demand.
 const MODULES: &[&str] = &["overlay", "autofs4"];
@@ -39,7 +39,7 @@ const MEMORY_MIB: u32 = 1536;
 /// directory.
 pub fn debian_vm_config(files: &Path, work_dir: &Path) -> VmConfig {
     let kernel = Kernel::find();
-    let root_image = binary("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
+    let root_image = binary_path("nomadd").ancestors().nth(2).expect("a directory of binaries").join("debian.img");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/fetch-root");
     let status = Command::new(script).arg(&root_image).status().expect("the packaging script runs");
     assert!(status.success(), "the Debian image could not be fetched");

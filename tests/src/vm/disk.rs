@@ -125,7 +125,7 @@ impl Storage {
         self.sector_count * SECTOR_SIZE as u64
     }
     /// The sector numbers of a byte range, or `None` if it is unaligned or out of bounds.
-    pub(super) fn range(&self, offset: u64, length: u32) -> Option<std::ops::Range<u64>> {
+    pub(super) fn sector_range(&self, offset: u64, length: u32) -> Option<std::ops::Range<u64>> {
         let sector_size = SECTOR_SIZE as u64;
         let end = offset.checked_add(length.into())?;
         let is_valid = offset.is_multiple_of(sector_size) && end.is_multiple_of(sector_size) && end <= self.size();

@@ -77,7 +77,7 @@ pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> i
             if storage.generation != generation {
                 continue;
             }
-            match (kind, storage.range(offset, length)) {
+            match (kind, storage.sector_range(offset, length)) {
                 (CMD_READ, Some(sectors)) => reply.extend(storage.read(sectors)),
                 (CMD_WRITE, Some(sectors)) => storage.write(sectors, &payload),
                 (CMD_FLUSH, _) => storage.flush(),

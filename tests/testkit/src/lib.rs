@@ -44,13 +44,13 @@ impl GoldenFiles {
         let mut current_count = 0;
         for (release, files) in self.files_by_release() {
             let Some(path) = files.get(name) else { continue };
-            let frames = read_samples(path);
-            assert!(frames.len() <= samples.len(), "{} has more samples than the test defines", path.display());
-            for (index, (frame, sample)) in frames.iter().zip(samples).enumerate() {
-                assert_eq!(decode(frame), *sample, "sample {index} of {name}, as {release} wrote it");
+            let stored_samples = read_samples(path);
+            assert!(stored_samples.len() <= samples.len(), "{} has more samples than the test defines", path.display());
+            for (index, (encoded, sample)) in stored_samples.iter().zip(samples).enumerate() {
+                assert_eq!(decode(encoded), *sample, "sample {index} of {name}, as {release} wrote it");
             }
             if release == self.release {
-                current_count = frames.len();
+                current_count = stored_samples.len();
             }
         }
         let summary =
@@ -94,14 +94,14 @@ impl GoldenFiles {
 
 fn read_samples(path: &Path) -> Vec<Vec<u8>> {
     let bytes = fs::read(path).expect("the golden file is readable");
-    let (mut rest, mut frames) = (bytes.as_slice(), Vec::new());
+    let (mut rest, mut samples) = (bytes.as_slice(), Vec::new());
     while let Some((length, after)) = rest.split_first_chunk::<4>() {
-        let (frame, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize).expect("a complete sample");
-        frames.push(frame.to_vec());
+        let (sample, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize).expect("a complete sample");
+        samples.push(sample.to_vec());
         rest = after;
     }
     assert!(rest.is_empty(), "{} is truncated", path.display());
-    frames
+    samples
 }
 
 /// Reports that the calling test cannot run on this host; the caller then returns.

@@ -120,7 +120,7 @@ async fn adopted_task_operations(lab: Lab) {
         ids.push(wait_for_alloc_status(&host, driver, "running").await["ID"].as_str().unwrap().to_owned());
     }
     let units = host.task_units().await;
-    host.kill_agent().await;
+    host.kill_and_restart_agent().await;
 
     for ((driver, _, _, signal, expected_output), id) in tasks.iter().zip(&ids) {
         wait_until(&format!("{driver} reports statistics"), || async {
@@ -151,7 +151,7 @@ async fn adopted_task_operations(lab: Lab) {
         .await;
     }
 
-    host.kill_agent().await;
+    host.kill_and_restart_agent().await;
     for ((driver, ..), id) in tasks.iter().zip(&ids).take(3) {
         let trigger_oom =
             ["nomadctl", "alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "touch $NOMAD_TASK_DIR/eat"];

@@ -44,19 +44,19 @@ async fn failure_detection(lab: Lab, simulated_nodes: usize) {
         run_service_with_affinity(&cluster, &name, client, &cluster.clients[(number + 1) % ROUNDS]).await;
         let node = node_list.as_array().unwrap().iter().find(|node| node["Name"] == client.name()).unwrap();
         let path = format!("/v1/node/{}?stale", node["ID"].as_str().unwrap());
-        cluster.lab.set_link(client, false);
+        cluster.lab.set_link_up(client, false);
         let started_at = Instant::now();
         wait_for_node_status(server, &path, "down").await;
         durations.push(started_at.elapsed().as_secs_f64());
         let started_at = Instant::now();
         wait_until_with_timeout(TIMEOUT, "the replacement runs", || async {
-            let starts = cluster.start_log().count_for(&name);
+            let starts = cluster.task_start_log().count_for(&name);
             if starts == 2 { Ok(()) } else { Err(starts) }
         })
         .await;
         replacement_durations.push(started_at.elapsed().as_secs_f64());
         let _: Value = server.call(Request::delete(format!("/v1/job/{name}"))).await.unwrap();
-        cluster.lab.set_link(client, true);
+        cluster.lab.set_link_up(client, true);
         wait_for_node_status(server, &path, "ready").await;
     }
     let result_name = format!("one of {} nodes vanishes → down", simulated_nodes + ROUNDS);

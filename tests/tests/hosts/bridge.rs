@@ -219,7 +219,7 @@ async fn systemd_unit_network(lab: Lab) {
     let addresses =
         host.sh("for n in /lab/own/data/client/networks/*/namespace; do nsenter --net=$n ip -br addr; done").await;
     assert!(addresses.contains("172.26."), "{addresses}");
-    host.kill_agent().await;
+    host.kill_and_restart_agent().await;
     let _stopped: Value = host.call(Request::delete("/v1/job/web")).await.unwrap();
     wait_until("the networks are cleaned up", || async {
         let list_leftovers = "ip -o link show type veth | grep -v ' eth0'; iptables -t nat -S | grep -- --to-destination; \

@@ -66,7 +66,7 @@ async fn container_unit(lab: Lab) {
     let limit = host.sh(&read_quota).await;
     assert_eq!(limit.split_whitespace().next().unwrap(), (quota / 10).to_string(), "{limit}");
 
-    host.kill_agent().await;
+    host.kill_and_restart_agent().await;
     assert_eq!(host.task_units().await, [&*unit]);
     host.sh(&format!("systemctl stop {unit}")).await;
     wait_until("the container's exit is reported", || async {

@@ -29,16 +29,16 @@ pub async fn assert_recovered(cluster: &LabCluster, writer: &BackgroundWriter, p
     cluster.wait_for_members().await;
     cluster.wait_for_running("web", TASKS).await;
     wait_until("the tasks have recorded their start", || async {
-        let recorded = cluster.start_log().count_for("web");
+        let recorded = cluster.task_start_log().count_for("web");
         if recorded >= expected_starts { Ok(()) } else { Err(recorded) }
     })
     .await;
-    cluster.start_log().assert_no_duplicates();
+    cluster.task_start_log().assert_no_duplicates();
     assert_eq!(
-        cluster.start_log().count_for("web"),
+        cluster.task_start_log().count_for("web"),
         expected_starts,
         "after {phase}: a task was replaced: {:?}",
-        cluster.start_log()
+        cluster.task_start_log()
     );
     writer.verify(cluster).await;
     println!("== {phase}: {} acknowledged, {} not", writer.acknowledged_count(), writer.failures().len());
@@ -134,12 +134,12 @@ async fn full_disk(lab: Lab) {
             wait_until("the server with the full disk serves a read", || full_server.get("/v1/namespaces?stale")).await;
         }
         assert_eq!(full_server.sh("pgrep -c -x nomadd").trim(), "1", "the agent exited: {}", full_server.log("agent"));
-        full_server.remove_filler("/tmp/data");
+        full_server.free_filled_disk("/tmp/data");
         writer.wait_for_acknowledged_writes().await;
         cluster.leader().await;
         cluster.wait_for_ready_nodes().await;
         cluster.wait_for_running("web", 2).await;
-        cluster.start_log().assert_no_duplicates();
+        cluster.task_start_log().assert_no_duplicates();
         writer.verify(&cluster).await;
     }
     // The full disk left no damage: all servers restart.

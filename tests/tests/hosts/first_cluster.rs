@@ -4,7 +4,7 @@
 //!
 //! Runs in a lab: test hosts in Linux namespaces on a private bridge.
 
-use nomadd_tests::ctl::{parse_table, parse_value};
+use nomadd_tests::ctl::{parse_table, value_for_key};
 use nomadd_tests::lab::{Host, Lab, running_allocations, with_lab};
 use nomadd_tests::wait_until;
 
@@ -188,7 +188,7 @@ async fn first_cluster(lab: Lab) {
     assert!(moved.iter().all(|row| row["Node Name"] == "client3"), "{moved:?}");
     let id = &moved[0]["ID"];
     let status = third.ctl(&["alloc", "status", client_address[0], id]).await.expect_ok();
-    assert_eq!(parse_value(&status, "Client Status"), "running");
+    assert_eq!(value_for_key(&status, "Client Status"), "running");
 
     // The leader is killed; running tasks are unaffected.
     let leader_name = wait_until("a leader is elected", || async {

@@ -92,7 +92,7 @@ async fn ipv6_failover(lab: Lab) {
         .await;
     }
 
-    cluster.lab.set_link(&cluster.clients[0], false);
+    cluster.lab.set_link_up(&cluster.clients[0], false);
     wait_until("only the disconnected node is down", || async {
         let nodes = server.get("/v1/nodes").await?;
         let has_status = |name: &str, status: &str| {
@@ -101,7 +101,7 @@ async fn ipv6_failover(lab: Lab) {
         if has_status("c1", "down") && has_status("c2", "ready") { Ok(()) } else { Err(nodes.to_string()) }
     })
     .await;
-    cluster.lab.set_link(&cluster.clients[0], true);
+    cluster.lab.set_link_up(&cluster.clients[0], true);
     cluster.wait_for_ready_nodes().await;
     cluster.wait_for_running("web", 2).await;
 }

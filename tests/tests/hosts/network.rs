@@ -77,9 +77,9 @@ async fn partitions(lab: Lab) {
     println!("== the leader is cut off");
     let idle_loops = leader_loop_counts(&cluster).await.unwrap()[0];
     let leader = cluster.leader().await;
-    cluster.lab.set_link(&cluster.servers[leader], false);
+    cluster.lab.set_link_up(&cluster.servers[leader], false);
     wait_for_new_leader(&cluster, &writer, leader).await;
-    cluster.lab.set_link(&cluster.servers[leader], true);
+    cluster.lab.set_link_up(&cluster.servers[leader], true);
     assert_no_restarts_or_lost_writes(&cluster, &writer, "a full partition of the leader").await;
 
     println!("== the leader receives no packets from other servers");
@@ -156,7 +156,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     let lab_id = cluster.lab.id();
     let disconnected = &cluster.clients[0];
     run_on_client(&cluster, "stops", "c1", &json!({ "StopOnClientAfter": 5_000_000_000_u64 })).await;
-    cluster.lab.set_link(disconnected, false);
+    cluster.lab.set_link_up(disconnected, false);
     wait_until("the disconnected node is down", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
         let down = nodes.as_array().unwrap().iter().any(|node| node["Name"] == "c1" && node["Status"] == "down");
@@ -173,7 +173,7 @@ async fn client_partitions_and_loss(lab: Lab) {
         if processes.is_empty() { Ok(()) } else { Err(processes) }
     })
     .await;
-    cluster.lab.set_link(disconnected, true);
+    cluster.lab.set_link_up(disconnected, true);
     // Two were replaced, once each.
     assert_recovered(&cluster, &writer, "a client partition", 12).await;
     cluster.wait_for_running("stops", 1).await;
@@ -186,7 +186,7 @@ async fn client_partitions_and_loss(lab: Lab) {
     let runs_on_c2 = |allocation: &&Value| allocation["NodeName"] == "c2" && allocation["ClientStatus"] == "running";
     let replaced = web_allocations.as_array().unwrap().iter().filter(runs_on_c2).count();
     let expected_starts = 12 + replaced;
-    cluster.lab.set_link(&cluster.clients[1], false);
+    cluster.lab.set_link_up(&cluster.clients[1], false);
     wait_until("the node is disconnected and its allocation is unknown", || async {
         let nodes = cluster.servers[0].get("/v1/nodes").await?;
         let allocations = cluster.servers[0].get("/v1/job/lasts/allocations").await?;
@@ -202,7 +202,7 @@ async fn client_partitions_and_loss(lab: Lab) {
         if processes.len() == 10 + replaced { Ok(()) } else { Err(processes) }
     })
     .await;
-    cluster.lab.set_link(&cluster.clients[1], true);
+    cluster.lab.set_link_up(&cluster.clients[1], true);
     assert_recovered(&cluster, &writer, "a second client partition", expected_starts).await;
     cluster.wait_for_running("lasts", 1).await;
     assert_eq!(running_allocations(&lab_id, "lasts"), before, "the original allocation still runs");
@@ -249,8 +249,8 @@ async fn paused_client(lab: Lab) {
     cluster.wait_for_running("web", 2).await;
     let survivors =
         running_allocations(&lab_id, "web").into_iter().filter(|allocation| before.contains(allocation)).count();
-    assert_eq!((survivors, cluster.start_log().count_for("web")), (1, 3), "{:?}", cluster.start_log());
-    cluster.start_log().assert_no_duplicates();
+    assert_eq!((survivors, cluster.task_start_log().count_for("web")), (1, 3), "{:?}", cluster.task_start_log());
+    cluster.task_start_log().assert_no_duplicates();
 }
 
 #[test]

@@ -98,7 +98,7 @@ async fn untrusted_peers(lab: Lab) {
     // Servers with a different gossip key, and without one.
     let dropped_packets = || async {
         let agent_info = first.ctl(&["agent-info"]).await.expect_ok();
-        nomadd_tests::ctl::parse_value(&agent_info, "packets_dropped").parse::<u64>().unwrap()
+        nomadd_tests::ctl::value_for_key(&agent_info, "packets_dropped").parse::<u64>().unwrap()
     };
     let before = dropped_packets().await;
     let other_key = ctl_in("ca", "operator gossip keyring generate");

@@ -235,7 +235,7 @@ async fn isolated_task(lab: Lab) {
     let read_limit_command =
         "cat /sys/fs/cgroup/memory{}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{}/memory.max";
     assert_eq!(host.sh(&read_limit_command.replace("{}", &path)).await.trim(), (32 << 20).to_string());
-    host.kill_agent().await;
+    host.kill_and_restart_agent().await;
     wait_for_alloc_status(&host, "inside", "running").await;
     assert!(host.sh(&list_pids).await.split_whitespace().any(|candidate| candidate == pid), "the task keeps its PID");
     host.sh(&format!("kill -USR1 {pid}")).await;
@@ -308,7 +308,7 @@ async fn restarts(lab: Lab) {
     for (name, fields) in [(orphan, &*orphan_fields), (foreign, &*foreign_fields), (unlabelled, "")] {
         host.sh(&format!("systemd-run --slice nomad.slice --unit {name}.service {fields} sleep 10000")).await;
     }
-    host.kill_agent().await;
+    host.kill_and_restart_agent().await;
     wait_for_alloc_status(&host, "stays", "running").await;
     wait_until("the orphaned unit is removed", || async {
         let units = host.task_units().await;

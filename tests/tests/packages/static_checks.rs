@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use nomadd_tests::agent::binary;
+use nomadd_tests::agent::binary_path;
 
 use crate::{is_installed, repo_root, run_ok};
 
@@ -82,7 +82,7 @@ fn needrestart_restarts_the_agent_but_no_tasks() {
 #[test]
 fn the_default_configuration_is_valid_and_serves_only_this_host() {
     let file = repo_root().join("packaging/default/nomad.hcl");
-    let text = run_ok(Command::new(binary("nomadd")).args(["config", "validate"]).arg(&file));
+    let text = run_ok(Command::new(binary_path("nomadd")).args(["config", "validate"]).arg(&file));
     assert_eq!(text, "Configuration is valid!\n");
     assert!(std::fs::read_to_string(file).unwrap().contains("\nbind_addr = \"127.0.0.1\"\n"));
 }
@@ -99,7 +99,7 @@ fn no_binary_needs_a_libc_newer_than_2_34() {
         return;
     }
     for name in ["nomadd", "nomadctl", "nomadd-executor", "nomadd-launcher", "nomadd-image"] {
-        let symbols = run_ok(Command::new("objdump").arg("-T").arg(binary(name)));
+        let symbols = run_ok(Command::new("objdump").arg("-T").arg(binary_path(name)));
         let glibc_minor_version =
             |word: &str| word.trim_matches(['(', ')']).strip_prefix("GLIBC_2.")?.split('.').next()?.parse().ok();
         let newest: u32 = symbols.split_whitespace().filter_map(glibc_minor_version).max().unwrap();

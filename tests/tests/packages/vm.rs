@@ -33,7 +33,7 @@ async fn prepare_guest_files(directory: &Path, work_dir: &Path) {
 
 #[tokio::test]
 async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
-    if !(vm::is_available()
+    if !(vm::can_run_vms()
         && is_root()
         && is_installed("mmdebstrap")
         && is_installed("dpkg-buildpackage")

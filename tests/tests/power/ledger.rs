@@ -16,21 +16,21 @@ const WRITERS: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server's content: the description of each namespace, the name of each job.
-pub type Content = BTreeMap<Key, String>;
+pub type StoredObjects = BTreeMap<ObjectKey, String>;
 
 /// The key of a written object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub enum ObjectKey {
     Namespace(String),
     Job(String),
 }
 
 #[derive(Default)]
-struct Records {
+struct LedgerState {
     /// The last acknowledged value; `None` for a deletion.
-    acknowledged_values: BTreeMap<Key, Option<String>>,
+    acknowledged_values: BTreeMap<ObjectKey, Option<String>>,
     /// Unacknowledged values. The server may have either this or the acknowledged value.
-    in_flight_writes: BTreeMap<Key, Option<String>>,
+    in_flight_writes: BTreeMap<ObjectKey, Option<String>>,
     acknowledged_count: u64,
     sequence: u64,
     failure: Option<String>,
@@ -39,16 +39,16 @@ struct Records {
 
 /// All writes to one server, across its reboots.
 #[derive(Clone, Default)]
-pub struct Ledger(Arc<Mutex<Records>>);
+pub struct Ledger(Arc<Mutex<LedgerState>>);
 
 impl Ledger {
-    fn records(&self) -> MutexGuard<'_, Records> {
+    fn lock_state(&self) -> MutexGuard<'_, LedgerState> {
         self.0.lock().unwrap()
     }
 
     /// Starts writing on several connections, until a write fails.
     pub fn spawn_writers(&self, api: &Client) -> Vec<JoinHandle<()>> {
-        self.records().failures_expected = false;
+        self.lock_state().failures_expected = false;
         (0..WRITERS).map(|writer| tokio::spawn(self.clone().write_loop(api.clone(), writer))).collect()
     }
 
@@ -56,39 +56,39 @@ impl Ledger {
         let mut job_to_purge = None;
         loop {
             let (key, value, request) = {
-                let mut records = self.records();
-                records.sequence += 1;
-                let (key, value, request) = next_write(writer, records.sequence, &mut job_to_purge);
-                records.in_flight_writes.insert(key.clone(), value.clone());
+                let mut state = self.lock_state();
+                state.sequence += 1;
+                let (key, value, request) = next_write(writer, state.sequence, &mut job_to_purge);
+                state.in_flight_writes.insert(key.clone(), value.clone());
                 (key, value, request)
             };
             let result = tokio::time::timeout(TIMEOUT, api.call::<Value>(request)).await;
-            let mut records = self.records();
+            let mut state = self.lock_state();
             match result {
                 Ok(Ok(_)) => {
-                    records.in_flight_writes.remove(&key);
-                    records.acknowledged_values.insert(key, value);
-                    records.acknowledged_count += 1;
+                    state.in_flight_writes.remove(&key);
+                    state.acknowledged_values.insert(key, value);
+                    state.acknowledged_count += 1;
                 }
-                Ok(Err(_)) if records.failures_expected => return,
-                Ok(Err(error)) => return records.failure = Some(format!("{key:?}: {error:?}")),
-                Err(_) => return records.failure = Some(format!("{key:?}: no response within {TIMEOUT:?}")),
+                Ok(Err(_)) if state.failures_expected => return,
+                Ok(Err(error)) => return state.failure = Some(format!("{key:?}: {error:?}")),
+                Err(_) => return state.failure = Some(format!("{key:?}: no response within {TIMEOUT:?}")),
             }
         }
     }
 
     /// Waits for `count` more acknowledgements.
-    pub async fn wait_for_acks(&self, count: u64, console: impl Fn() -> String) {
-        let target = self.acknowledged() + count;
+    pub async fn wait_for_acks(&self, count: u64, console_output: impl Fn() -> String) {
+        let target = self.acknowledged_count() + count;
         wait_until_with_timeout(TIMEOUT, "the writes are acknowledged", || async {
-            let records = self.records();
-            if let Some(failure) = &records.failure {
-                panic!("a write failed: {failure}\n{}", console());
+            let state = self.lock_state();
+            if let Some(failure) = &state.failure {
+                panic!("a write failed: {failure}\n{}", console_output());
             }
-            if records.acknowledged_count >= target {
+            if state.acknowledged_count >= target {
                 Ok(())
             } else {
-                Err(format!("{} of {target}\n{}", records.acknowledged_count, console()))
+                Err(format!("{} of {target}\n{}", state.acknowledged_count, console_output()))
             }
         })
         .await;
@@ -96,35 +96,35 @@ impl Ledger {
 
     /// From now on writes may fail: the power is about to be cut.
     pub fn expect_failures(&self) {
-        self.records().failures_expected = true;
+        self.lock_state().failures_expected = true;
     }
     /// How many writes were acknowledged.
-    pub fn acknowledged(&self) -> u64 {
-        self.records().acknowledged_count
+    pub fn acknowledged_count(&self) -> u64 {
+        self.lock_state().acknowledged_count
     }
     /// The number of writes in flight.
-    pub fn in_flight(&self) -> usize {
-        self.records().in_flight_writes.len()
+    pub fn in_flight_count(&self) -> usize {
+        self.lock_state().in_flight_writes.len()
     }
 
     /// Lists the violations in a server's content. Unacknowledged writes that it has count as acknowledged from now on.
-    pub fn verify(&self, content: &Content) -> Vec<String> {
-        let mut records = self.records();
+    pub fn verify(&self, content: &StoredObjects) -> Vec<String> {
+        let mut state = self.lock_state();
         let mut violations = Vec::new();
-        let in_flight_writes = std::mem::take(&mut records.in_flight_writes);
-        let mut keys: Vec<Key> =
-            records.acknowledged_values.keys().chain(in_flight_writes.keys()).chain(content.keys()).cloned().collect();
+        let in_flight_writes = std::mem::take(&mut state.in_flight_writes);
+        let mut keys: Vec<ObjectKey> =
+            state.acknowledged_values.keys().chain(in_flight_writes.keys()).chain(content.keys()).cloned().collect();
         keys.sort();
         keys.dedup();
         for key in keys {
             let actual = content.get(&key).cloned();
-            let acknowledged = records.acknowledged_values.get(&key).cloned().flatten();
+            let acknowledged = state.acknowledged_values.get(&key).cloned().flatten();
             let in_flight = in_flight_writes.get(&key);
             if actual != acknowledged && Some(&actual) != in_flight {
                 let in_flight_note = in_flight.map(|value| format!("; {value:?} was in flight")).unwrap_or_default();
                 violations.push(format!("{key:?} is {actual:?}; {acknowledged:?} was acknowledged{in_flight_note}"));
             }
-            records.acknowledged_values.insert(key, actual);
+            state.acknowledged_values.insert(key, actual);
         }
         violations
     }
@@ -132,11 +132,11 @@ impl Ledger {
 
 /// A writer's next write: mostly new namespaces, also overwrites of the writer's own namespace, and multi-sector jobs
 /// of which every other one is purged.
-fn next_write(writer: u64, number: u64, job_to_purge: &mut Option<String>) -> (Key, Option<String>, Request) {
+fn next_write(writer: u64, number: u64, job_to_purge: &mut Option<String>) -> (ObjectKey, Option<String>, Request) {
     let put = |path: &str, body: &Value| Request::put(path).json(body).unwrap();
     if let Some(id) = job_to_purge.take_if(|_| number % 8 > 3) {
         let request = Request::delete(format!("/v1/job/{id}")).query("purge", true);
-        return (Key::Job(id), None, request);
+        return (ObjectKey::Job(id), None, request);
     }
     let value = number.to_string();
     if number % 8 < 2 {
@@ -150,25 +150,24 @@ fn next_write(writer: u64, number: u64, job_to_purge: &mut Option<String>) -> (K
             }],
         } });
         *job_to_purge = Some(id.clone()).filter(|_| number.is_multiple_of(8));
-        return (Key::Job(id), Some(value), put("/v1/jobs", &body));
+        return (ObjectKey::Job(id), Some(value), put("/v1/jobs", &body));
     }
     let name = if number % 8 == 2 { format!("again-{writer}") } else { format!("once-{number}") };
     let request = put("/v1/namespace", &json!({ "Name": name, "Description": value }));
-    (Key::Namespace(name), Some(value), request)
+    (ObjectKey::Namespace(name), Some(value), request)
 }
 
 #[test]
 fn lost_and_stale_values_are_violations_but_in_flight_writes_are_not() {
     let ledger = Ledger::default();
-    let key = |name: &str| Key::Namespace(name.to_owned());
+    let key = |name: &str| ObjectKey::Namespace(name.to_owned());
     let some = |value: &str| Some(value.to_owned());
-    let fill = |records: &mut Records| {
-        records.acknowledged_values =
-            BTreeMap::from([(key("a"), some("1")), (key("b"), some("2")), (key("gone"), None)]);
-        records.in_flight_writes = BTreeMap::from([(key("b"), some("3")), (key("c"), some("4"))]);
+    let fill = |state: &mut LedgerState| {
+        state.acknowledged_values = BTreeMap::from([(key("a"), some("1")), (key("b"), some("2")), (key("gone"), None)]);
+        state.in_flight_writes = BTreeMap::from([(key("b"), some("3")), (key("c"), some("4"))]);
     };
     let compare = |content: &[(&str, &str)]| {
-        fill(&mut ledger.records());
+        fill(&mut ledger.lock_state());
         let content = content.iter().map(|(name, value)| (key(name), (*value).to_owned())).collect();
         ledger.verify(&content).len()
     };
@@ -179,6 +178,6 @@ fn lost_and_stale_values_are_violations_but_in_flight_writes_are_not() {
     assert_eq!(compare(&[("a", "1"), ("b", "2"), ("gone", "5")]), 1, "the deleted key reappeared");
     // A value that was observed once must persist.
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
-    let content = Content::from([(key("a"), "1".to_owned()), (key("b"), "2".to_owned())]);
+    let content = StoredObjects::from([(key("a"), "1".to_owned()), (key("b"), "2".to_owned())]);
     assert_eq!(ledger.verify(&content).len(), 2, "b was rolled back and c was lost");
 }

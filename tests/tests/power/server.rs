@@ -5,13 +5,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use nomadd_api::{Client, Request};
-use nomadd_tests::agent::{binary, free_port};
+use nomadd_tests::agent::{binary_path, free_port};
 use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, PowerCut, Vm, VmConfig, api_client};
 use nomadd_tests::wait::{wait_until, wait_until_with_timeout};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::ledger::{Content, Key};
+use super::ledger::{ObjectKey, StoredObjects};
 
 /// How long a machine may take to boot and its server to serve; an idle core does it in 5 s.
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -96,7 +96,7 @@ impl Server {
         let directory = tempfile::tempdir().unwrap();
         let kernel = Kernel::find();
         let mut initrd = Initrd::new(&kernel, INIT_SCRIPT);
-        initrd.add_binary("bin/nomadd", &binary("nomadd"));
+        initrd.add_binary("bin/nomadd", &binary_path("nomadd"));
         initrd.add_file("etc/agent.hcl", CONFIGURATION.as_bytes());
         if durability == Durability::NoSync {
             let (source, library) = (directory.path().join("no-sync.c"), directory.path().join("no-sync.so"));
@@ -183,8 +183,8 @@ impl Server {
     }
 
     /// The namespaces and jobs that the server stores, without the built-in ones.
-    pub async fn content(&self) -> Content {
-        let mut content = Content::new();
+    pub async fn stored_objects(&self) -> StoredObjects {
+        let mut objects = StoredObjects::new();
         let api = self.api();
         let list = async |path: &str| {
             wait_until_with_timeout(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value
@@ -192,12 +192,12 @@ impl Server {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for namespace in list("/v1/namespaces").await {
             if namespace["Name"] != "default" {
-                content.insert(Key::Namespace(text(&namespace["Name"])), text(&namespace["Description"]));
+                objects.insert(ObjectKey::Namespace(text(&namespace["Name"])), text(&namespace["Description"]));
             }
         }
         for job in list("/v1/jobs").await {
-            content.insert(Key::Job(text(&job["ID"])), text(&job["Name"]));
+            objects.insert(ObjectKey::Job(text(&job["ID"])), text(&job["Name"]));
         }
-        content
+        objects
     }
 }

@@ -4,7 +4,7 @@
 mod routes;
 
 use nomadd_tests::acl::{ACL_ENABLED, Token};
-use nomadd_tests::cluster::{client, server};
+use nomadd_tests::cluster::{prepare_client, prepare_server};
 use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ async fn run_in_namespace(agent: &Agent, root: &Token, name: &str) -> Value {
 
 /// Every capability in one namespace, and none elsewhere.
 fn owner_policy(namespace: &str) -> String {
-    let capabilities = json!(nomadd_acl::Capability::ALL);
+    let capabilities = json!(nomadd_acl::NamespaceCapability::ALL);
     let variables = "variables {\n path \"*\" { capabilities = [\"read\", \"write\", \"destroy\"] }\n}";
     format!("namespace {namespace:?} {{\n capabilities = {capabilities}\n {variables}\n}}\n")
 }
@@ -121,8 +121,8 @@ async fn a_token_finds_nothing_of_another_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_token_is_rejected_on_servers_and_clients_and_its_streams_close() {
-    let mut servers = [server("s1", 1, "")];
-    let mut node = client("c1", &servers);
+    let mut servers = [prepare_server("s1", 1, "")];
+    let mut node = prepare_client("c1", &servers);
     for agent in [&mut servers[0], &mut node] {
         agent
             .write_file("agent.hcl", &(std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap() + ACL_ENABLED));

@@ -6,8 +6,8 @@
 use std::process::Command;
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::{binary, free_port};
-use nomadd_tests::ctl::parse_value;
+use nomadd_tests::agent::{binary_path, free_port};
+use nomadd_tests::ctl::value_for_key;
 
 use super::cli_jobs::transcript::RecordedSession;
 
@@ -25,24 +25,24 @@ async fn acl_commands_match_the_recording() {
         session.replay(&[number]).await;
     }
     session.token.clear();
-    let root = parse_value(&session.replay_with(7, "", &[]).await, "Secret ID");
+    let root = value_for_key(&session.replay_with(7, "", &[]).await, "Secret ID");
     session.replay_with(8, "", &["-"]).await;
     session.token = root.clone();
     session.replay(&[9, 11, 12, 13, 14, 18, 19, 20]).await;
     session.replay_until_match(10, "", &[]).await;
     session.replay_with(15, "", &["-"]).await;
     let created = session.replay_with(21, "", &[]).await;
-    let (accessor, reader) = (parse_value(&created, "Accessor ID"), parse_value(&created, "Secret ID"));
+    let (accessor, reader) = (value_for_key(&created, "Accessor ID"), value_for_key(&created, "Secret ID"));
     session.replay(&[22, 24, 31]).await;
     let json: serde_json::Value = serde_json::from_str(&session.replay_with(27, "", &["-"]).await).unwrap();
     assert_eq!(json["Policies"], serde_json::json!(["reader"]));
     session.replay_with(28, "", &["Name", "Bootstrap", "reader", "short", "j "]).await;
     session.replay_with(29, &accessor, &[]).await;
     session.replay_with(32, &accessor, &[]).await;
-    let role = parse_value(&session.replay_with(33, "", &[]).await, "ID");
+    let role = value_for_key(&session.replay_with(33, "", &[]).await, "ID");
     session.replay(&[34, 38, 39]).await;
     session.replay_with(35, &role, &[]).await;
-    let developer = parse_value(&session.replay_with(37, "", &[]).await, "Secret ID");
+    let developer = value_for_key(&session.replay_with(37, "", &[]).await, "Secret ID");
 
     let allocation = nomadd_tests::wait_until("the task runs", || async {
         let rows = session.ctl(&["job", "allocs", "sleep"], "").await.rows("ID ");
@@ -77,7 +77,7 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
     let agent = start_acl_agent().await;
     let root = "0b5c2a0e-7c55-4a6b-9d0e-3f1f6f2c8a11";
     agent.write_file("secret", &format!("\u{feff}{root}\r\n"));
-    assert_eq!(parse_value(&agent.ctl(&["acl", "bootstrap", "secret"]).await.expect_ok(), "Secret ID"), root);
+    assert_eq!(value_for_key(&agent.ctl(&["acl", "bootstrap", "secret"]).await.expect_ok(), "Secret ID"), root);
     let admin = async |line: &str| run(&agent, root, line).await.expect_ok();
 
     let script = r#"set -e; openssl genrsa -out key.pem 2048; openssl rsa -in key.pem -pubout -out public.pem
@@ -92,20 +92,20 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
     agent.write_file("method.json", &config.to_string());
     agent.write_file("policy.hcl", "kv \"app/*\" {\n  policy = \"read\"\n}\n");
     admin("acl policy apply keys policy.hcl").await;
-    let role = parse_value(&admin("acl role create -name=team -policy=keys").await, "ID");
-    assert_eq!(parse_value(&admin(&format!("acl role update -name=ops {role}")).await, "Policies"), "keys");
-    assert_eq!(parse_value(&admin("acl role info -by-name ops").await, "ID"), role);
+    let role = value_for_key(&admin("acl role create -name=team -policy=keys").await, "ID");
+    assert_eq!(value_for_key(&admin(&format!("acl role update -name=ops {role}")).await, "Policies"), "keys");
+    assert_eq!(value_for_key(&admin("acl role info -by-name ops").await, "ID"), role);
     admin("acl auth-method create -name=ci -type=jwt -max-token-ttl=10m -token-locality=local -config @method.json")
         .await;
     assert!(
         agent.ctl(&["login", "-login-token", "@jwt"]).await.expect_code(1).stderr.contains("no default auth method")
     );
-    assert_eq!(parse_value(&admin("acl auth-method update -default ci").await, "Max Token TTL"), "10m0s");
+    assert_eq!(value_for_key(&admin("acl auth-method update -default ci").await, "Max Token TTL"), "10m0s");
     let rule =
-        parse_value(&admin("acl binding-rule create -auth-method=ci -bind-type=role -bind-name=none").await, "ID");
+        value_for_key(&admin("acl binding-rule create -auth-method=ci -bind-type=role -bind-name=none").await, "ID");
     agent.ctl(&["login", "-login-token", "@jwt"]).await.expect_code(1);
     admin(&format!("acl binding-rule update -bind-name=${{value.team}} {rule}")).await;
-    let token = parse_value(&run(&agent, "stale", "login -login-token @jwt").await.expect_ok(), "Secret ID");
+    let token = value_for_key(&run(&agent, "stale", "login -login-token @jwt").await.expect_ok(), "Secret ID");
 
     admin("kv put -flags=7 app/a#b blue").await;
     admin("kv put other hunter2").await;
@@ -143,7 +143,7 @@ async fn a_jwt_is_exchanged_for_a_token_that_reads_its_keys() {
 #[ignore = "slow: installs npm's oidc-provider"]
 async fn login_completes_the_browser_flow_of_a_real_oidc_provider() {
     let agent = start_acl_agent().await;
-    let root = parse_value(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
+    let root = value_for_key(&agent.ctl_with_retry(&["acl", "bootstrap"]).await, "Secret ID");
     let (port, callback) = (free_port().to_string(), format!("localhost:{}", free_port()));
     let redirect = format!("http://{callback}/oidc/callback");
     agent.write_file("package.json", "{}");
@@ -169,10 +169,12 @@ async fn login_completes_the_browser_flow_of_a_real_oidc_provider() {
         assert!(!run(&agent, &root, line).await.expect_ok().contains("client-secret"));
     }
     agent.write_file("browser", "curl --silent --location --noproxy '*' --cookie '' --output page \"$1\"\n");
-    let mut login = tokio::process::Command::new(binary("nomadctl"));
+    let mut login = tokio::process::Command::new(binary_path("nomadctl"));
     login.args(["login", "-address", &agent.address(), "-oidc-callback-addr", &callback]);
     let output = login.env("BROWSER", "sh browser").current_dir(agent.path()).kill_on_drop(true).output().await;
     let printed = nomadd_tests::ctl::CommandOutput::from(output.unwrap()).expect_ok();
     assert!(printed.starts_with("Successfully logged in via OIDC and sso\n"), "{printed}");
-    assert!(run(&agent, &parse_value(&printed, "Secret ID"), "acl token list").await.expect_ok().contains("OIDC-sso"));
+    assert!(
+        run(&agent, &value_for_key(&printed, "Secret ID"), "acl token list").await.expect_ok().contains("OIDC-sso")
+    );
 }

@@ -48,7 +48,7 @@ fn register_sleeper(agent: &Agent, id: &str, count: u32) {
     send(agent, "PUT", "/v1/jobs", &json!({ "Job": job })).json();
 }
 
-async fn until_running(agent: &Agent, job: &str) -> String {
+async fn wait_until_running(agent: &Agent, job: &str) -> String {
     let is_running =
         |allocations: &[Value]| allocations.first().is_some_and(|first| first["ClientStatus"] == "running");
     agent.wait_for_allocations(job, "the task runs", is_running).await[0]["ID"].as_str().unwrap().to_owned()
@@ -139,7 +139,7 @@ async fn each_request_is_logged_without_its_secrets() {
 async fn streaming_a_missing_file_returns_400_and_stop_can_reschedule() {
     let agent = Agent::dev().await;
     register_sleeper(&agent, "sleeper", 1);
-    let id = until_running(&agent, "sleeper").await;
+    let id = wait_until_running(&agent, "sleeper").await;
     let missing = get(&agent, &format!("/v1/client/fs/stream/{id}?path=/t/nope"));
     assert!(missing.status == 400 && !missing.body.contains("os error"), "{} {}", missing.status, missing.body);
     send(&agent, "POST", &format!("/v1/allocation/{id}/stop?reschedule=true"), &Value::Null).json();
@@ -153,7 +153,7 @@ async fn a_development_agent_with_a_data_directory_leaves_no_tasks_or_mounts() {
     let mut agent = Agent::start(&["-dev", "-data-dir", directory], "").await;
     agent.wait_until_node_ready().await;
     register_sleeper(&agent, "sleeper", 1);
-    until_running(&agent, "sleeper").await;
+    wait_until_running(&agent, "sleeper").await;
     assert!(!process::pids_with_environment(directory).is_empty());
     agent.interrupt();
     wait_until("the task has exited", || async {

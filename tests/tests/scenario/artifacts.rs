@@ -27,7 +27,7 @@ fn serve(bytes: Vec<u8>) -> String {
 }
 
 fn job(name: &str, script: &str, blocks: &str) -> String {
-    jobs::batch(name, 1, script).replace("      resources {", &format!("{blocks}\n      resources {{"))
+    jobs::batch_hcl(name, 1, script).replace("      resources {", &format!("{blocks}\n      resources {{"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,20 +37,21 @@ async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
     agent.wait_until_node_ready().await;
     let shell_output =
         |script: &str| Command::new("sh").args(["-c", script]).current_dir(agent.path()).output().unwrap().stdout;
-    let app = serve(shell_output(
+    let app_address = serve(shell_output(
         "mkdir app-1 && printf '#!/bin/sh\\necho unpacked\\n' > app-1/tool && chmod +x app-1/tool && tar cz app-1",
     ));
-    let (text, decompression_bomb) = (serve(b"abc".to_vec()), serve(shell_output("head -c 2000000 /dev/zero | gzip")));
+    let (text_address, bomb_address) =
+        (serve(b"abc".to_vec()), serve(shell_output("head -c 2000000 /dev/zero | gzip")));
     let block = |source: &str, extra: &str| {
         format!("artifact {{\n  source = \"{source}\"\n  headers {{\n    X-Token = \"hunter2\"\n  }}\n  {extra}\n}}\n")
     };
     let blocks = [
-        block(&format!("http://{app}/app.tgz//app-*"), "destination = \"local/app\""),
+        block(&format!("http://{app_address}/app.tgz//app-*"), "destination = \"local/app\""),
         block(
-            &format!("http://{text}/${{NOMAD_TASK_NAME}}.txt?checksum=md5:900150983cd24fb0d6963f7d28e17f72"),
+            &format!("http://{text_address}/${{NOMAD_TASK_NAME}}.txt?checksum=md5:900150983cd24fb0d6963f7d28e17f72"),
             "destination = \"${NOMAD_ALLOC_DIR}/data\"",
         ),
-        block(&format!("http://{text}/key"), "destination = \"secrets/own\"\n  mode = \"file\""),
+        block(&format!("http://{text_address}/key"), "destination = \"secrets/own\"\n  mode = \"file\""),
     ];
     let script = "local/app/tool; cat $NOMAD_ALLOC_DIR/data/t.txt secrets/own";
     assert_eq!(run_for_output(&agent, "good", &job("good", script, &blocks.concat())).await.trim(), "unpacked\nabcabc");
@@ -63,10 +64,10 @@ async fn artifacts_are_downloaded_and_failures_are_reported_without_secrets() {
     for (name, source, reason) in [
         (
             "sum",
-            format!("http://me:hunter2@{text}/f?key=hunter2&checksum=md5:{}", "0".repeat(32)),
+            format!("http://me:hunter2@{text_address}/f?key=hunter2&checksum=md5:{}", "0".repeat(32)),
             "checksums did not match",
         ),
-        ("bomb", format!("http://{decompression_bomb}/f.gz"), "client.artifact.decompression_size_limit"),
+        ("bomb", format!("http://{bomb_address}/f.gz"), "client.artifact.decompression_size_limit"),
     ] {
         run_job(&agent, name, &job(name, "true", &block(&source, ""))).await;
         let allocation = until_allocation_status(&agent, name, "failed").await;

@@ -82,7 +82,7 @@ async fn malformed_requests_get_an_error_and_change_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn driver_config_errors_point_into_the_job_file() {
     let agent = Agent::dev().await;
-    let job = jobs::batch("wrong", 1, "exit 0");
+    let job = jobs::batch_hcl("wrong", 1, "exit 0");
     for (valid, misspelled) in [("command", "comand"), ("raw_exec", "rawexec")] {
         let text = job.replace(valid, misspelled);
         agent.write_file("wrong.nomad.hcl", &text);
@@ -99,7 +99,7 @@ async fn driver_config_errors_point_into_the_job_file() {
 async fn fs_api_rejects_escaping_symlinks_and_fifos() {
     let agent = Agent::dev().await;
     let script = "cd $NOMAD_ALLOC_DIR; mkfifo pipe; ln -s /etc/passwd link; ln -s / root; touch done; exec sleep 600";
-    agent.write_file("esc.nomad.hcl", &jobs::job("esc", "service", 1, "", script));
+    agent.write_file("esc.nomad.hcl", &jobs::job_hcl("esc", "service", 1, "", script));
     agent.ctl(&["job", "run", "-detach", "esc.nomad.hcl"]).await.expect_ok();
     let allocations = agent
         .wait_for_allocations("esc", "the task runs", |allocations| {
@@ -127,7 +127,7 @@ async fn fs_api_rejects_escaping_symlinks_and_fifos() {
 async fn job_id_ending_like_an_api_path_can_be_read_and_stopped() {
     let agent = Agent::dev().await;
     for id in ["a/summary", "a/allocations", "a/periodic/force", "a/versions/1/tag"] {
-        agent.write_file("job.nomad.hcl", &jobs::service(id, 0, "", "exit 0"));
+        agent.write_file("job.nomad.hcl", &jobs::service_hcl(id, 0, "", "exit 0"));
         agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.expect_ok();
         let path = format!("/v1/job/{}", nomadd_api::encode_path_segment(id));
         assert_eq!(agent.get(&path).await["ID"], id);
@@ -139,7 +139,7 @@ async fn job_id_ending_like_an_api_path_can_be_read_and_stopped() {
 
 #[test]
 fn unbounded_configuration_file_is_rejected() {
-    let mut validate = std::process::Command::new(nomadd_tests::agent::binary("nomadd"));
+    let mut validate = std::process::Command::new(nomadd_tests::agent::binary_path("nomadd"));
     let output = validate.args(["config", "validate", "/dev/zero"]).output().unwrap();
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(

@@ -7,7 +7,7 @@ use super::jobs;
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_short_tasks_all_complete() {
     let agent = Agent::dev().await;
-    agent.write_file("many.nomad.hcl", &jobs::batch("many", 200, "exec /bin/true"));
+    agent.write_file("many.nomad.hcl", &jobs::batch_hcl("many", 200, "exec /bin/true"));
     agent.ctl(&["job", "run", "--wait", "many.nomad.hcl"]).await.expect_ok();
     let summary = agent.get("/v1/job/many/summary").await;
     let group = &summary["Summary"]["g"];
@@ -20,21 +20,27 @@ async fn two_hundred_short_tasks_all_complete() {
 async fn the_exit_code_of_wait_is_the_outcome_of_the_job() {
     let agent = Agent::dev().await;
     let cases = [
-        ("good", jobs::batch("good", 2, "exit 0"), 0),
-        ("bad", jobs::batch("bad", 1, "exit 3"), 3),
+        ("good", jobs::batch_hcl("good", 2, "exit 0"), 0),
+        ("bad", jobs::batch_hcl("bad", 1, "exit 3"), 3),
         (
             "long",
-            jobs::job("long", "batch", 1, &format!("{SHORT_MAX_RUN_DURATION}{}", jobs::NO_RETRIES), "exec sleep 1000"),
+            jobs::job_hcl(
+                "long",
+                "batch",
+                1,
+                &format!("{SHORT_MAX_RUN_DURATION}{}", jobs::NO_RETRIES),
+                "exec sleep 1000",
+            ),
             124,
         ),
-        ("up", jobs::service("up", 1, "", "exec sleep 1000"), 0),
-        ("none", jobs::service("none", 0, "", "exec sleep 1000"), 0),
+        ("up", jobs::service_hcl("up", 1, "", "exec sleep 1000"), 0),
+        ("none", jobs::service_hcl("none", 0, "", "exec sleep 1000"), 0),
         (
             "nowhere",
-            jobs::job("nowhere", "batch", 1, &format!("{UNSATISFIABLE_CONSTRAINT}{}", jobs::NO_RETRIES), "exit 0"),
+            jobs::job_hcl("nowhere", "batch", 1, &format!("{UNSATISFIABLE_CONSTRAINT}{}", jobs::NO_RETRIES), "exit 0"),
             2,
         ),
-        ("down", jobs::service("down", 1, FAIL_FAST_POLICIES, "exit 1"), 1),
+        ("down", jobs::service_hcl("down", 1, FAIL_FAST_POLICIES, "exit 1"), 1),
     ];
     for (name, text, code) in cases {
         let file = format!("{name}.nomad.hcl");
@@ -49,7 +55,7 @@ async fn a_finished_batch_job_reruns_only_in_the_documented_ways() {
     let agent = Agent::dev().await;
     let run = async |name: &str| agent.ctl(&["job", "run", "--wait", &format!("{name}.nomad.hcl")]).await;
     for (name, script, code, message) in [("good", "exit 0", 0, "had succeeded"), ("bad", "exit 3", 3, "had failed")] {
-        agent.write_file(&format!("{name}.nomad.hcl"), &jobs::batch(name, 1, script));
+        agent.write_file(&format!("{name}.nomad.hcl"), &jobs::batch_hcl(name, 1, script));
         run(name).await.expect_code(code);
         let rerun = run(name).await.expect_code(125);
         assert!(rerun.stderr.contains(message), "{rerun:?}");
@@ -60,7 +66,7 @@ async fn a_finished_batch_job_reruns_only_in_the_documented_ways() {
     agent.ctl(&["job", "stop", "good"]).await.expect_ok();
     run("good").await.expect_ok();
     let changes = "  meta { run = uuidv4() }\n  group";
-    agent.write_file("good.nomad.hcl", &jobs::batch("good", 1, "exit 0").replacen("  group", changes, 1));
+    agent.write_file("good.nomad.hcl", &jobs::batch_hcl("good", 1, "exit 0").replacen("  group", changes, 1));
     run("good").await.expect_ok();
     run("good").await.expect_ok();
     assert_eq!(agent.allocations("good").await.len(), 4);

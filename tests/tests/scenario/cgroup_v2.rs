@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use nomadd_api::Request;
-use nomadd_tests::agent::{binary, free_port};
-use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, Vm, VmConfig, api_client, is_available};
+use nomadd_tests::agent::{binary_path, free_port};
+use nomadd_tests::vm::{Disk, Initrd, Kernel, OnReboot, Vm, VmConfig, api_client, can_run_vms};
 use nomadd_tests::wait::wait_until_with_timeout;
 use serde_json::{Value, json};
 
@@ -30,14 +30,14 @@ echo nice $(cut -d' ' -f19 /proc/self/stat), files $(ulimit -Sn) $(ulimit -Hn)";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_task_limits_are_applied_on_cgroup_v2() {
-    if !is_available() {
+    if !can_run_vms() {
         return;
     }
     let (directory, kernel, port) = (tempfile::tempdir().unwrap(), Kernel::find(), free_port());
     let mut initrd = Initrd::new(&kernel, INIT_SCRIPT);
-    initrd.add_binary("bin/nomadd", &binary("nomadd"));
-    initrd.add_binary("bin/nomadd-executor", &binary("nomadd-executor"));
-    initrd.add_binary("bin/nomadd-launcher", &binary("nomadd-launcher"));
+    initrd.add_binary("bin/nomadd", &binary_path("nomadd"));
+    initrd.add_binary("bin/nomadd-executor", &binary_path("nomadd-executor"));
+    initrd.add_binary("bin/nomadd-launcher", &binary_path("nomadd-launcher"));
     initrd.add_file("etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
     initrd.add_file("etc/group", b"root:x:0:\nnogroup:x:65534:\n");
     initrd.add_file("etc/agent.hcl", AGENT_CONFIG.as_bytes());

@@ -9,9 +9,9 @@ async fn commands_on_a_pending_task_explain_its_state_and_logs_wait_for_it() {
     let agent = Agent::dev().await;
     agent.wait_until_node_ready().await;
     let init_exit_file = agent.path().join("gate");
-    let init = jobs::task("init", &format!("until [ -e {} ]; do sleep 0.1; done", init_exit_file.display()))
+    let init = jobs::task_hcl("init", &format!("until [ -e {} ]; do sleep 0.1; done", init_exit_file.display()))
         .replace("      driver =", "      lifecycle {\n        hook = \"prestart\"\n      }\n      driver =");
-    agent.write_file("j.nomad.hcl", &jobs::job("j", "batch", 1, &init, "echo hello"));
+    agent.write_file("j.nomad.hcl", &jobs::job_hcl("j", "batch", 1, &init, "echo hello"));
     agent.ctl(&["job", "run", "-detach", "j.nomad.hcl"]).await.expect_ok();
     let mut logs = agent.spawn_ctl("logs", &["alloc", "logs", "-f", "-job", "-task", "t", "j"]);
     let is_waiting = |stubs: &[serde_json::Value]| {
@@ -43,7 +43,7 @@ async fn the_job_flag_selects_an_allocation_that_has_the_task() {
     let group = |name: &str| {
         format!(
             "group \"{name}\" {{\nephemeral_disk {{\nsize = 10\n}}\n{}}}\n",
-            jobs::task(name, &format!("echo {name}"))
+            jobs::task_hcl(name, &format!("echo {name}"))
         )
     };
     agent.write_file("j.nomad.hcl", &format!("job \"j\" {{\ntype = \"batch\"\n{}{}}}\n", group("api"), group("shell")));
@@ -68,7 +68,7 @@ async fn control_characters_in_values_do_not_reach_the_terminal() {
     assert!(list.contains("a\\x1b[31m\\nforged"), "{list}");
 
     let meta = "meta = {\n  \"k\\u001b[31m\" = \"v\\u009b\\u202e\"\n}\n";
-    agent.write_file("j.nomad.hcl", &jobs::job("j", "batch", 1, meta, "true"));
+    agent.write_file("j.nomad.hcl", &jobs::job_hcl("j", "batch", 1, meta, "true"));
     let plan = agent.ctl(&["job", "plan", "-verbose", "j.nomad.hcl"]).await;
     assert!(plan.stdout.contains("k\\x1b[31m"), "{plan:?}");
     assert!(!format!("{}{}", plan.stdout, plan.stderr).contains(['\u{1b}', '\u{9b}', '\u{202e}']), "{plan:?}");

@@ -9,7 +9,7 @@ pub mod transcript;
 
 use std::io::{BufRead as _, Write as _};
 
-use nomadd_tests::ctl::parse_value;
+use nomadd_tests::ctl::value_for_key;
 use nomadd_tests::{Agent, cluster, wait_until};
 use transcript::RecordedSession;
 
@@ -98,7 +98,7 @@ async fn periodic_and_parameterized_jobs_and_actions_match_the_recording() {
     let Some(session) = RecordedSession::open("04-batch-periodic-system", &agent) else { return };
     agent.write_file("big.bin", &"x".repeat(17_000));
     session.replay(&[1, 14, 15, 16, 18, 19, 20, 25, 26, 27, 28, 33, 34, 75]).await;
-    let child = parse_value(&session.replay_with(36, "", &[]).await, "Dispatched Job ID");
+    let child = value_for_key(&session.replay_with(36, "", &[]).await, "Dispatched Job ID");
     session.replay(&[37, 38, 39, 40, 41, 42, 43, 44]).await;
     session.replay_until_match(49, "", &[]).await;
     session.replay_until_match(50, &child, &[]).await;
@@ -121,13 +121,13 @@ async fn periodic_and_parameterized_jobs_and_actions_match_the_recording() {
         "etl",
         "input.json",
     ];
-    let first = parse_value(&agent.ctl(&dispatch).await.expect_ok(), "Dispatched Job ID");
+    let first = value_for_key(&agent.ctl(&dispatch).await.expect_ok(), "Dispatched Job ID");
     let repeated = agent.ctl(&dispatch).await.expect_ok();
     assert!(
         first.starts_with("etl/dispatch-a-") && repeated.contains(&format!("Job {first:?} succeeded")),
         "{repeated}"
     );
-    assert_eq!(parse_value(&agent.ctl(&["job", "status", &first]).await.expect_ok(), "Priority"), "7");
+    assert_eq!(value_for_key(&agent.ctl(&["job", "status", &first]).await.expect_ok(), "Priority"), "7");
 
     let id = until_first_allocation(&agent, "term", "running").await;
     session.replay_with(77, &id, &[]).await;
@@ -244,7 +244,7 @@ async fn task_behaviour_matches_the_recording() {
     session.replay_with(22, &id, &["Client Status", "Task \"", "Total Restarts"]).await;
     until_events(&agent, &id, &["Restart Signaled", "Not Restarting"]).await;
 
-    let mut client = cluster::client("client2", std::slice::from_ref(&agent));
+    let mut client = cluster::prepare_client("client2", std::slice::from_ref(&agent));
     replace_in_file(&client, "agent.hcl", "client {\n", "client {\n  node_pool = \"gpu\"\n");
     client.restart().await;
     session.replay(&[25]).await;
@@ -308,7 +308,7 @@ async fn plan_status_and_wait_show_dependencies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_preserves_counts_and_status_links_to_the_ui() {
     let agent = Agent::dev().await;
-    let job = |count| super::jobs::service("web", count, "", "exec sleep 3600");
+    let job = |count| super::jobs::service_hcl("web", count, "", "exec sleep 3600");
     agent.write_file("web.hcl", &job(2));
     agent.ctl(&["job", "run", "-detach", "web.hcl"]).await.expect_ok();
     agent.wait_for_allocations("web", "both are placed", |allocations| allocations.len() == 2).await;

@@ -2,7 +2,7 @@
 
 use nomadd_api::Request;
 use nomadd_tests::agent::free_port;
-use nomadd_tests::cluster::{ExtraConfig, client, server, tls_config, try_get};
+use nomadd_tests::cluster::{ExtraConfig, prepare_client, prepare_server, tls_config, try_get};
 use nomadd_tests::ctl::{ctl, parse_table};
 use nomadd_tests::{Agent, Cluster, wait_until};
 use serde_json::Value;
@@ -79,7 +79,7 @@ pub async fn join_with_retry(server: &Agent, target: &Agent) -> String {
 }
 
 /// Waits until a join between two servers fails with this message.
-async fn until_join_fails(server: &Agent, target: &Agent, message: &str) {
+async fn wait_until_join_fails(server: &Agent, target: &Agent, message: &str) {
     wait_until("the join is rejected", || async {
         let output = server.ctl(&["server", "join", &target.serf_address()]).await;
         if output.code == 1 && output.stderr.contains(message) { Ok(()) } else { Err(output) }
@@ -244,8 +244,10 @@ async fn client_on_a_server_that_lost_its_log_uses_the_other_servers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_join_by_command_and_one_that_leaves_is_removed() {
-    let mut cluster =
-        Cluster { servers: (1..=3).map(|number| server(&format!("s{number}"), 3, "")).collect(), clients: Vec::new() };
+    let mut cluster = Cluster {
+        servers: (1..=3).map(|number| prepare_server(&format!("s{number}"), 3, "")).collect(),
+        clients: Vec::new(),
+    };
     for server in &mut cluster.servers {
         let file = server.path().join("agent.hcl");
         let text = std::fs::read_to_string(&file).unwrap();
@@ -272,9 +274,9 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     .await;
 
     // A server with a duplicate name is rejected with a message.
-    let mut duplicate = server("s1", 3, "");
+    let mut duplicate = prepare_server("s1", 3, "");
     duplicate.restart().await;
-    until_join_fails(&duplicate, &cluster.servers[1], "the name s1.global is taken").await;
+    wait_until_join_fails(&duplicate, &cluster.servers[1], "the name s1.global is taken").await;
 
     // A server that leaves gracefully is removed from the voters, and shows as left.
     let code = cluster.servers[next].interrupt();
@@ -357,7 +359,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     offline_ctl(&["tls", "cert", "create", "-client"]).await.expect_ok();
     let key = offline_ctl(&["operator", "gossip", "keyring", "generate"]).await.expect_ok();
     let extra = ExtraConfig {
-        server: format!("  encrypt = \"{}\"\n", key.trim()),
+        server_block: format!("  encrypt = \"{}\"\n", key.trim()),
         server_preamble: tls_config(directory.path(), "server"),
         client_preamble: tls_config(directory.path(), "client"),
     };
@@ -365,7 +367,7 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     let first = &cluster.servers[0];
 
     // A client without a certificate logs the missing setting, and its node is not registered.
-    let mut outsider = client("stranger", &cluster.servers);
+    let mut outsider = prepare_client("stranger", &cluster.servers);
     outsider.restart().await;
     wait_until("the client logs the missing TLS setting", || async {
         let log = outsider.log();
@@ -376,9 +378,9 @@ async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     assert_eq!(try_get(first, "/v1/nodes").await.unwrap().as_array().map(Vec::len), Some(1));
 
     // A server without the gossip key is rejected too.
-    let mut keyless = server("s9", 3, "");
+    let mut keyless = prepare_server("s9", 3, "");
     keyless.restart().await;
-    until_join_fails(&keyless, first, "requires encrypted gossip and this agent has no key: set `encrypt`").await;
+    wait_until_join_fails(&keyless, first, "requires encrypted gossip and this agent has no key: set `encrypt`").await;
 
     // The key is rotated while all servers run.
     for server in &cluster.servers {
@@ -440,11 +442,11 @@ async fn stale_reads_report_last_contact() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_could_bootstrap_joins_the_configured_cluster() {
-    let mut first = server("first", 1, "");
+    let mut first = prepare_server("first", 1, "");
     first.restart().await;
     until_voters(&first, 1).await;
     let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", first.serf_address());
-    let mut second = server("second", 1, &join);
+    let mut second = prepare_server("second", 1, &join);
     second.restart().await;
     until_voters(&second, 2).await;
 }
@@ -452,7 +454,7 @@ async fn a_server_that_could_bootstrap_joins_the_configured_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn incompatible_servers_log_why_they_cannot_form_a_cluster() {
     let start = async |name: &str, expect: usize| {
-        let mut agent = server(name, expect, "");
+        let mut agent = prepare_server(name, expect, "");
         agent.restart().await;
         agent
     };
@@ -478,7 +480,7 @@ async fn incompatible_servers_log_why_they_cannot_form_a_cluster() {
     }
 
     // As with machines cloned from one on which an agent has run.
-    let (mut first, mut copy) = (start("first", 1).await, server("copy", 1, ""));
+    let (mut first, mut copy) = (start("first", 1).await, prepare_server("copy", 1, ""));
     until_voters(&first, 1).await;
     first.kill();
     let [from, to] = [&first, &copy].map(|agent| agent.path().join("data"));

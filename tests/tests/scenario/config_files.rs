@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use nomadd_tests::agent::binary;
+use nomadd_tests::agent::binary_path;
 
 const SERVER_CONFIG: &str = "data_dir = \"/opt/nomad\"\nbind_addr = \"127.0.0.1\"\nserver {\n  enabled = true\n}\n";
 
@@ -11,7 +11,7 @@ const SERVER_CONFIG: &str = "data_dir = \"/opt/nomad\"\nbind_addr = \"127.0.0.1\
 fn validate(dir: &Path, name: &str, content: &[u8]) -> std::io::Result<(Option<i32>, String)> {
     std::fs::write(dir.join("agent.hcl"), SERVER_CONFIG)?;
     std::fs::write(dir.join(name), content)?;
-    let output = Command::new(binary("nomadd")).args(["config", "validate", "."]).current_dir(dir).output()?;
+    let output = Command::new(binary_path("nomadd")).args(["config", "validate", "."]).current_dir(dir).output()?;
     Ok((output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
 }
 

@@ -71,8 +71,7 @@ async fn send(address: &str, request_line: &str, token: &str, body: &str) -> Rep
     let mut response = String::new();
     tokio::time::timeout(Duration::from_secs(60), stream.read_to_string(&mut response)).await.unwrap().unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    let index =
-        head.lines().find_map(|line| line.strip_prefix("x-consul-index: ")?.parse().ok()).unwrap_or(0);
+    let index = head.lines().find_map(|line| line.strip_prefix("x-consul-index: ")?.parse().ok()).unwrap_or(0);
     Reply { status: head[9..12].parse().unwrap(), index, body: body.to_owned() }
 }
 

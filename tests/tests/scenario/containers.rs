@@ -70,7 +70,7 @@ async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     assert_eq!(node[0]["Drivers"]["docker"]["Healthy"], true, "{node}");
 
     let script = "cat /etc/motd; pwd; echo $KIND $OWN $NOMAD_TASK_DIR; trap 'echo told to end; exit 0' TERM\necho here > /local/file; touch /new\nwhile :; do sleep 0.1; done";
-    let job = to_docker_job(&jobs::with_long_kill_timeout(&jobs::service("web", 1, "", script)), &image, "")
+    let job = to_docker_job(&jobs::with_long_kill_timeout(&jobs::service_hcl("web", 1, "", script)), &image, "")
         .replace("resources {", "env {\n OWN = \"task\"\n}\nresources {");
     run_job(&agent, "web", &job).await;
     let running = until_allocation_status(&agent, "web", "running").await;
@@ -126,7 +126,8 @@ async fn the_task_config_takes_effect_inside_the_container() {
          mount {{\n type = \"volume\"\n source = \"kept\"\n target = \"/data\"\n}}\nmount {{\n type = \"tmpfs\"\n target = \"/small\"\n tmpfs_options {{\n size = 1048576\n }}\n}}\n",
         host_dir.display()
     );
-    let out = run_for_output(&agent, "config", &to_docker_job(&jobs::batch("config", 1, script), &image, &extra)).await;
+    let out =
+        run_for_output(&agent, "config", &to_docker_job(&jobs::batch_hcl("config", 1, script), &image, &extra)).await;
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines[0], "uid=33(web) gid=34(web) groups=50(logs)", "{out}");
     assert_eq!(lines[1..6], ["myself", "10.9.8.7 db", "nameserver 10.9.9.9", "500", "12345678"], "{out}");
@@ -138,7 +139,7 @@ async fn the_task_config_takes_effect_inside_the_container() {
 
     // The volume persists for another job; the root file system does not.
     let second_job = to_docker_job(
-        &jobs::batch("again", 1, "cat /data/file; ls /x"),
+        &jobs::batch_hcl("again", 1, "cat /data/file; ls /x"),
         &image,
         "mount {\n type = \"volume\"\n source = \"kept\"\n target = \"/data\"\n}\n",
     )
@@ -156,7 +157,7 @@ async fn container_start_failures_are_reported() {
     let image = registry.push("plain:1", "", &[]);
     let absent = format!("{}/absent:1", registry.address);
     let unreachable = format!("127.0.0.1:{}/x:1", nomadd_tests::agent::free_port());
-    let job = |name: &str, image: &str, extra: &str| to_docker_job(&jobs::batch(name, 1, "true"), image, extra);
+    let job = |name: &str, image: &str, extra: &str| to_docker_job(&jobs::batch_hcl(name, 1, "true"), image, extra);
     for (name, text, expected) in [
         ("absent", job("absent", &absent, ""), "has no such image"),
         ("nobody", job("nobody", &unreachable, ""), "cannot be reached"),
@@ -193,7 +194,7 @@ async fn container_outlives_the_agent_and_is_fully_cleaned_up() {
     let registry = Registry::start().await;
     let image = registry.push("lasting:1", "", &[]);
     let script = "echo begun; while :; do sleep 0.1; done";
-    run_job(&agent, "lasting", &to_docker_job(&jobs::service("lasting", 1, "", script), &image, "")).await;
+    run_job(&agent, "lasting", &to_docker_job(&jobs::service_hcl("lasting", 1, "", script), &image, "")).await;
     let id = until_allocation_status(&agent, "lasting", "running").await["ID"].as_str().unwrap().to_owned();
     let rootfs_dir = agent.path().join("data/images/roots");
     assert_eq!(std::fs::read_dir(&rootfs_dir).unwrap().count(), 1);
@@ -233,7 +234,7 @@ async fn stopping_a_job_cancels_its_image_pull() {
     // A listener that accepts connections and never responds.
     let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let image = format!("{}/x:1", unresponsive.local_addr().unwrap());
-    run_job(&agent, "waits", &to_docker_job(&jobs::service("waits", 1, "", "true"), &image, "")).await;
+    run_job(&agent, "waits", &to_docker_job(&jobs::service_hcl("waits", 1, "", "true"), &image, "")).await;
     let is_downloading = |allocations: &[Value]| {
         allocations.iter().any(|allocation| {
             allocation["TaskStates"]["t"].is_object() && task_events(allocation).contains("Downloading image")
@@ -258,10 +259,10 @@ async fn image_is_loaded_from_an_archive_in_the_task_directory() {
     let archive = agent.path().join("image.tar");
     registry.save_archive("some/thing:1", "echo loaded > etc/motd", &archive);
     // A prestart task copies the archive into the main task's directory.
-    let fetch = jobs::task("fetch", &format!("cp {} $NOMAD_ALLOC_DIR/data/image.tar", archive.display()));
+    let fetch = jobs::task_hcl("fetch", &format!("cp {} $NOMAD_ALLOC_DIR/data/image.tar", archive.display()));
     let fetch = fetch.replace("driver =", "lifecycle {\n hook = \"prestart\"\n}\n driver =");
     let inner = format!("{}{fetch}", jobs::NO_RETRIES);
-    let job = jobs::job("load", "batch", 1, &inner, "cat /etc/motd");
+    let job = jobs::job_hcl("load", "batch", 1, &inner, "cat /etc/motd");
     let split = job.find("task \"t\"").unwrap();
     let (before, after) = job.split_at(split);
     let main_task = to_docker_job(after, "some/thing:1", "load = \"image.tar\"");
@@ -278,7 +279,7 @@ async fn podman_and_oci_jobs_run_and_force_pull_refreshes_a_tag() {
     let registry = Registry::start().await;
     let image = registry.push("moving:1", "echo first > etc/motd", &[]);
     let job_for = |name: &str, driver: &str, extra: &str| {
-        to_docker_job(&jobs::batch(name, 1, "cat /etc/motd"), &image, extra)
+        to_docker_job(&jobs::batch_hcl(name, 1, "cat /etc/motd"), &image, extra)
             .replace("\"docker\"", &format!("\"{driver}\""))
     };
     assert_eq!(run_for_output(&agent, "of-podman", &job_for("of-podman", "podman", "")).await, "first\n");

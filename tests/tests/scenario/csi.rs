@@ -4,13 +4,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary_path};
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, cluster, process, wait_until};
 use serde_json::Value;
 
 use super::containers::{self, run_job};
-use super::isolated;
+use super::exec_driver;
 
 const SECRET: &str = "a-secret-of-the-volume";
 
@@ -23,7 +23,7 @@ impl PluginStorage {
         let root = agent.path().join("provider");
         let config = format!(
             "command = {:?}\nargs = [\"--root\", {root:?}, \"--node-id\", \"${{node.unique.name}}\", {flags}]",
-            binary("nomadd-csi-plugin")
+            binary_path("nomadd-csi-plugin")
         );
         Self::start_with_driver(agent, nodes, "raw_exec", &config).await
     }
@@ -95,7 +95,7 @@ impl PluginStorage {
 /// An agent that can be killed and can mount, with the plugin and the volume `data`.
 async fn agent_with_volume() -> Option<(Agent, PluginStorage)> {
     let agent = Agent::with_persistent_state().await;
-    if isolated::skip_without_exec(&agent).await {
+    if exec_driver::skip_without_exec(&agent).await {
         return None;
     }
     let storage = PluginStorage::start(&agent, 1, "").await;
@@ -273,14 +273,14 @@ async fn failed_mount_reports_its_reason_and_releases_the_volume() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnected_node_keeps_its_claim_until_it_has_unmounted() {
-    let mut server = cluster::server("server", 1, "  heartbeat_grace = \"2s\"\n  min_heartbeat_ttl = \"2s\"\n");
+    let mut server = cluster::prepare_server("server", 1, "  heartbeat_grace = \"2s\"\n  min_heartbeat_ttl = \"2s\"\n");
     server.restart().await;
-    let mut clients = ["a", "b"].map(|name| cluster::client(name, std::slice::from_ref(&server)));
+    let mut clients = ["a", "b"].map(|name| cluster::prepare_client(name, std::slice::from_ref(&server)));
     for client in &mut clients {
         client.restart().await;
     }
     server.wait_until_node_ready().await;
-    if isolated::skip_without_exec(&server).await {
+    if exec_driver::skip_without_exec(&server).await {
         return;
     }
     let storage = PluginStorage::start(&server, 2, "\"--no-attach\"").await;
@@ -339,7 +339,7 @@ async fn mounts_of_a_containerized_plugin_propagate_to_other_tasks() {
         return;
     }
     let registry = Registry::start().await;
-    let plugin = binary("nomadd-csi-plugin");
+    let plugin = binary_path("nomadd-csi-plugin");
     let script = format!("cp {plugin:?} bin/; cp -L --parents $(ldd {plugin:?} | grep -o '/[^ ]*') .");
     let image = registry.push("plugin:1", &script, &[]);
     let config = format!(

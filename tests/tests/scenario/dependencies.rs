@@ -24,9 +24,9 @@ async fn until_dead_child(agent: &Agent, parent: &str, previous: &Value) -> Valu
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_waits_for_a_healthy_database_across_a_restart_and_outlives_it() {
     let mut agent = Agent::with_persistent_state().await;
-    agent.write_file("web.nomad.hcl", &jobs::service("web", 1, &depends_on("db", "healthy"), "exec sleep 1000"));
-    agent.write_file("db.nomad.hcl", &jobs::service("db", 1, "", "exec sleep 1000"));
-    agent.write_file("cycle.nomad.hcl", &jobs::service("db", 1, &depends_on("web", "running"), "exec sleep 1000"));
+    agent.write_file("web.nomad.hcl", &jobs::service_hcl("web", 1, &depends_on("db", "healthy"), "exec sleep 1000"));
+    agent.write_file("db.nomad.hcl", &jobs::service_hcl("db", 1, "", "exec sleep 1000"));
+    agent.write_file("cycle.nomad.hcl", &jobs::service_hcl("db", 1, &depends_on("web", "running"), "exec sleep 1000"));
     let plan = agent.ctl(&["job", "plan", "web.nomad.hcl"]).await.expect_code(1).stdout;
     assert!(plan.contains("the job is not registered"), "{plan}");
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
@@ -92,7 +92,7 @@ async fn a_periodic_pipeline_does_not_overlap_between_its_steps() {
     let agent = Agent::dev().await;
     let log = agent.path().join("steps");
     let group = |name: &str, inner: &str| {
-        let task = jobs::task("t", &format!("echo {name} >> {}; sleep 0.6", log.display()));
+        let task = jobs::task_hcl("t", &format!("echo {name} >> {}; sleep 0.6", log.display()));
         format!("group \"{name}\" {{\n{inner}{task}}}\n")
     };
     let periodic = "periodic {\n  crons = [\"* * * * * * *\"]\n  prohibit_overlap = true\n}\n";

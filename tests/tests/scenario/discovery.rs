@@ -16,7 +16,7 @@ use super::containers::{run_job, until_allocation_status};
 
 const UPSTREAM_DNS: &str = "10.99.0.53";
 /// The test harness disables the DNS and Consul API listeners; these are the agent's default addresses for them.
-const LISTENERS: &str =
+const DEFAULT_LISTENERS_CONFIG: &str =
     "discovery {\n  dns_address = \"127.0.0.1:8600\"\n  consul_api_address = \"127.0.0.1:8500\"\n}\n";
 
 const WEB_JOB: &str = r#"
@@ -49,7 +49,7 @@ job "web" {
 
 /// Runs a test with an agent in its own network and mount namespaces.
 fn on_isolated_host<F: Future<Output = ()>>(test: impl FnOnce(Agent) -> F + Send + 'static) {
-    on_isolated_host_with(LISTENERS, test);
+    on_isolated_host_with(DEFAULT_LISTENERS_CONFIG, test);
 }
 
 /// Like `on_isolated_host`, with `settings` in place of the default listeners.
@@ -165,19 +165,19 @@ fn query_all_servers(resolv_conf: &str) -> Vec<u8> {
 fn isolated_tasks_resolve_services_and_fall_back_upstream_while_the_agent_is_down() {
     on_isolated_host(|mut agent| async move {
         let upstream = tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM_DNS, 53)).await.unwrap()));
-        let on_host = run_resolver_task(&agent, "host", "").await;
-        let on_bridge = run_resolver_task(&agent, "bridge", "network { mode = \"bridge\" }").await;
-        let with_own_dns =
+        let print_host_result = run_resolver_task(&agent, "host", "").await;
+        let print_bridge_result = run_resolver_task(&agent, "bridge", "network { mode = \"bridge\" }").await;
+        let print_own_dns_result =
             run_resolver_task(&agent, "own", &format!("network {{\ndns {{ servers = [{UPSTREAM_DNS:?}] }}\n}}")).await;
         let until_both_print = async |expected| {
-            until_prints(&on_host, expected).await;
-            until_prints(&on_bridge, expected).await;
+            until_prints(&print_host_result, expected).await;
+            until_prints(&print_bridge_result, expected).await;
         };
         let (unresolved, resolved) = ("web= outside=192.0.2.7.", "web=127.0.0.1 outside=192.0.2.7.");
         until_both_print(unresolved).await;
         run_web(&agent).await;
         until_both_print(resolved).await;
-        until_prints(&with_own_dns, unresolved).await;
+        until_prints(&print_own_dns_result, unresolved).await;
         let resolv_conf = std::fs::read_to_string(agent.path().join("data/client/resolv.conf")).unwrap();
         assert_eq!(query_all_servers(&resolv_conf), [0, 0], "{resolv_conf}");
         let nsenter = format!("nsenter --net=$(ls {}/data/client/networks/*/namespace)", agent.path().display());

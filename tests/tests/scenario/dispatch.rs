@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::jobs;
 
 async fn register(agent: &Agent, name: &str, blocks: &str, script: &str) {
-    let text = jobs::batch(name, 1, script).replacen("group ", &format!("{blocks}\n group "), 1).replacen(
+    let text = jobs::batch_hcl(name, 1, script).replacen("group ", &format!("{blocks}\n group "), 1).replacen(
         "driver ",
         "dispatch_payload {\n file = \"in/data\"\n }\n driver ",
         1,

@@ -5,7 +5,7 @@ use std::path::Path;
 use nomadd_tests::Agent;
 use serde_json::Value;
 
-use super::{isolated, jobs};
+use super::{exec_driver, jobs};
 
 const SLEEP: &str = "exec sleep 1000";
 
@@ -33,14 +33,14 @@ async fn mount_points_below_host_directories_exist_only_in_the_task() {
         format!("client {{\n  {options}\n  host_volume \"conf\" {{\n    path = {:?}\n  }}\n}}\n", volume.path());
     let agent = Agent::start(&["-dev"], &config).await;
     agent.wait_until_node_ready().await;
-    if isolated::skip_without_exec(&agent).await {
+    if exec_driver::skip_without_exec(&agent).await {
         return;
     }
     let targets = ["/etc/nomadd-test-a", "/etc/nomadd-test-b/deep", "/usr/share/nomadd-test"];
     let mounts = targets.map(|target| format!("volume_mount {{\n  volume = \"v\"\n  destination = \"{target}\"\n}}\n"));
-    let job = jobs::service("mounts", 1, "volume \"v\" {\n  type = \"host\"\n  source = \"conf\"\n}\n", SLEEP);
-    let job =
-        isolated::to_exec_job(&job, "").replace("config {", &format!("user = \"root\"\n{}config {{", mounts.concat()));
+    let job = jobs::service_hcl("mounts", 1, "volume \"v\" {\n  type = \"host\"\n  source = \"conf\"\n}\n", SLEEP);
+    let job = exec_driver::to_exec_job(&job, "")
+        .replace("config {", &format!("user = \"root\"\n{}config {{", mounts.concat()));
     let allocation = run_until_status(&agent, "mounts", &job, "running").await;
 
     let script = format!(
@@ -58,13 +58,13 @@ async fn mount_points_below_host_directories_exist_only_in_the_task() {
 #[tokio::test(flavor = "multi_thread")]
 async fn alloc_exec_has_the_login_variables_of_the_task_user() {
     let agent = Agent::dev().await;
-    if isolated::skip_without_exec(&agent).await {
+    if exec_driver::skip_without_exec(&agent).await {
         return;
     }
-    let job = |name| jobs::service(name, 1, "", SLEEP);
+    let job = |name| jobs::service_hcl(name, 1, "", SLEEP);
     let raw = job("raw").replace("driver =", "user = \"daemon\"\n      driver =");
     for (name, job, user) in
-        [("raw", raw, "daemon"), ("isolated", isolated::to_exec_job(&job("isolated"), ""), "nobody")]
+        [("raw", raw, "daemon"), ("isolated", exec_driver::to_exec_job(&job("isolated"), ""), "nobody")]
     {
         let allocation = run_until_status(&agent, name, &job, "running").await;
         let script = "echo $USER $LOGNAME; grep -c \"^$USER:.*:$HOME:\" /etc/passwd";
@@ -76,7 +76,7 @@ async fn alloc_exec_has_the_login_variables_of_the_task_user() {
 async fn a_rejected_ulimit_is_named_with_its_value_and_the_remedy() {
     let agent = Agent::dev().await;
     // The kernel rejects an unlimited number of open files even for root.
-    let job = jobs::batch("limit", 1, "exit 0").replace("config {\n", "config {\nulimit = { nofile = \"-1\" }\n");
+    let job = jobs::batch_hcl("limit", 1, "exit 0").replace("config {\n", "config {\nulimit = { nofile = \"-1\" }\n");
     let allocation = run_until_status(&agent, "limit", &job, "failed").await;
     let events = allocation["TaskStates"]["t"]["Events"].as_array().unwrap();
     let messages: String = events.iter().filter_map(|event| event["DisplayMessage"].as_str()).collect();

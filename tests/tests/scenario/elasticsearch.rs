@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use nomadd_tests::agent::binary;
+use nomadd_tests::agent::binary_path;
 use nomadd_tests::image::Registry;
 use nomadd_tests::wait::wait_until_with_timeout;
 use nomadd_tests::{Agent, cluster, scenarios, wait_until};
@@ -73,7 +73,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let mut server = cluster::server("server", 1, "");
+        let mut server = cluster::prepare_server("server", 1, "");
         server.restart().await;
         let mut clients = Vec::new();
         for number in 0..2 {
@@ -101,10 +101,10 @@ impl Fixture {
         Self { clients, server, registry: Registry::start().await, storage: tempfile::tempdir().unwrap() }
     }
 
-    fn push_real_image(&self, home: &str) -> String {
-        let script = format!("{} . {home}", repo_root().join("packaging/install-elasticsearch").display());
-        let start = format!("{home}/bin/elasticsearch");
-        let config = ["--config.workingdir", home, "--config.user", "1000:0", "--config.cmd", &start];
+    fn push_real_image(&self, install_dir: &str) -> String {
+        let script = format!("{} . {install_dir}", repo_root().join("packaging/install-elasticsearch").display());
+        let start = format!("{install_dir}/bin/elasticsearch");
+        let config = ["--config.workingdir", install_dir, "--config.user", "1000:0", "--config.cmd", &start];
         self.registry.push("elasticsearch:7.12.1", &script, &config)
     }
 
@@ -130,7 +130,7 @@ impl Fixture {
                 }}
               }}
             }}"#,
-            binary("nomadd-csi-plugin").display(),
+            binary_path("nomadd-csi-plugin").display(),
             self.storage.path().display(),
         );
         self.run_job("plugin.nomad", &plugin).await;
@@ -186,7 +186,7 @@ impl Fixture {
     }
 
     /// The address of an Elasticsearch node, once the cluster of five is green.
-    async fn until_green(&self) -> String {
+    async fn wait_until_green(&self) -> String {
         wait_until_with_timeout(STARTUP_TIMEOUT, "the cluster is green with five nodes", || async {
             let address = self.until_five_addresses().await.remove(0);
             let health = curl(&[&format!("{address}/_cluster/health?wait_for_status=green&wait_for_nodes=5")]).await?;
@@ -343,7 +343,7 @@ fn the_scenario_runs_with_the_real_elasticsearch() {
         files.adapt(&fixture, &fixture.push_real_image("/opt/elasticsearch"));
         fixture.register_volumes(&files.volume).await;
         fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
-        index_documents(&fixture.until_green().await).await;
+        index_documents(&fixture.wait_until_green().await).await;
 
         let mut consul_template = tokio::process::Command::new("consul-template");
         consul_template.args(["-once", "-consul-addr=127.0.0.1:8500", "-template=addresses.tpl:addresses"]);
@@ -357,7 +357,7 @@ fn the_scenario_runs_with_the_real_elasticsearch() {
         fixture.purge("elasticsearch", "kibana").await;
         fixture.purge("elasticsearch", "elasticsearch").await;
         fixture.run_job("elasticsearch.nomad", &files.elasticsearch).await;
-        expect_documents(&fixture.until_green().await).await;
+        expect_documents(&fixture.wait_until_green().await).await;
         assert!(fixture.run_kibana(&files.kibana).await.contains("7.12.1"));
         fixture.shut_down("elasticsearch", &["kibana", "elasticsearch"]).await;
     });
@@ -372,10 +372,10 @@ fn example_keeps_its_documents_in_automatically_created_volumes() {
         let job = repo_root().join("examples/elasticsearch/elasticsearch.nomad.hcl");
         let run = ["job", "run", "-detach", "-var", &image, job.to_str().unwrap()];
         fixture.server.ctl(&run).await.expect_ok();
-        index_documents(&fixture.until_green().await).await;
+        index_documents(&fixture.wait_until_green().await).await;
         fixture.purge("default", "elasticsearch").await;
         fixture.server.ctl(&run).await.expect_ok();
-        expect_documents(&fixture.until_green().await).await;
+        expect_documents(&fixture.wait_until_green().await).await;
         assert_eq!(fixture.server.get("/v1/volumes?type=host").await.as_array().unwrap().len(), 5);
         fixture.shut_down("default", &["elasticsearch"]).await;
     });

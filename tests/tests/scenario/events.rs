@@ -30,7 +30,7 @@ async fn job_events_arrive_in_order_and_the_stream_resumes_at_an_index() {
     let agent = Agent::dev().await;
     let mut lines =
         agent.api().lines(Request::get("/v1/event/stream?topic=Job:web&topic=Allocation:web")).await.unwrap();
-    agent.write_file("web.nomad.hcl", &jobs::service("web", 1, "", "exec sleep 1000"));
+    agent.write_file("web.nomad.hcl", &jobs::service_hcl("web", 1, "", "exec sleep 1000"));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     agent.ctl(&["job", "stop", "-purge", "web"]).await.expect_ok();
     let (mut seen, mut last_index, mut resume_index) = (Vec::new(), 0, 0);
@@ -73,7 +73,7 @@ async fn stream_is_filtered_by_namespace_unless_it_is_the_wildcard() {
     let team = agent.spawn_ctl("team", &["event", "stream", "-namespace=team", "-topic=Job"]);
     let all_namespaces = agent.spawn_ctl("all", &["event", "stream", "-namespace=*", "-topic=Job", "-json"]);
     for (name, namespace) in [("one", "default"), ("two", "team")] {
-        agent.write_file("x.nomad.hcl", &jobs::service(name, 1, "", "exec sleep 1000"));
+        agent.write_file("x.nomad.hcl", &jobs::service_hcl(name, 1, "", "exec sleep 1000"));
         agent.ctl(&["job", "run", "-detach", &format!("-namespace={namespace}"), "x.nomad.hcl"]).await.expect_ok();
     }
     team.wait_for_output("team/two").await;

@@ -10,7 +10,7 @@ async fn failing_task_is_restarted_up_to_its_policy_limit() {
     let agent = Agent::dev().await;
     let policy = "restart {\n  attempts = 2\n  delay = \"50ms\"\n  interval = \"10m\"\n  mode = \"fail\"\n}\nreschedule {\n  attempts = 0\n  unlimited = false\n}\n";
     let script = "echo tried >> $NOMAD_ALLOC_DIR/tries\nexit 1";
-    agent.write_file("fails.nomad.hcl", &jobs::job("fails", "batch", 1, policy, script));
+    agent.write_file("fails.nomad.hcl", &jobs::job_hcl("fails", "batch", 1, policy, script));
     agent.ctl(&["job", "run", "-detach", "fails.nomad.hcl"]).await.expect_ok();
     let allocations = until_failed(&agent, "fails").await;
     let state = &allocations[0]["TaskStates"]["t"];
@@ -28,8 +28,8 @@ async fn failing_task_is_restarted_up_to_its_policy_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn start_failure_names_the_missing_user_or_binary() {
     let agent = Agent::dev().await;
-    let user_job = jobs::batch("user", 1, "exit 0").replace("driver =", "user = \"nobody-such\"\n      driver =");
-    let binary_job = jobs::batch("binary", 1, "exit 0").replace("/bin/sh", "/no/such/program");
+    let user_job = jobs::batch_hcl("user", 1, "exit 0").replace("driver =", "user = \"nobody-such\"\n      driver =");
+    let binary_job = jobs::batch_hcl("binary", 1, "exit 0").replace("/bin/sh", "/no/such/program");
     for (job, text, missing) in [("user", user_job, "nobody-such"), ("binary", binary_job, "/no/such/program")] {
         let file = format!("{job}.nomad.hcl");
         agent.write_file(&file, &text);
@@ -58,8 +58,8 @@ async fn a_stop_waits_for_a_graceful_exit_and_kills_after_the_timeout() {
     let agent = Agent::dev().await;
     let graceful = "trap 'echo in order; exit 0' INT\necho up\nwhile :; do sleep 0.02; done";
     let stubborn = "trap '' INT\necho up\nwhile :; do sleep 0.02; done";
-    let graceful = jobs::with_long_kill_timeout(&jobs::service("orderly", 1, "", graceful));
-    let stubborn = jobs::service("stubborn", 1, "", stubborn);
+    let graceful = jobs::with_long_kill_timeout(&jobs::service_hcl("orderly", 1, "", graceful));
+    let stubborn = jobs::service_hcl("stubborn", 1, "", stubborn);
     for (job, text, code, signal) in [("orderly", graceful, 0, 0), ("stubborn", stubborn, 137, 9)] {
         let file = format!("{job}.nomad.hcl");
         agent.write_file(&file, &text);

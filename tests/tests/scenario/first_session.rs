@@ -1,6 +1,6 @@
 //! A Nomad user's first session, command by command, with Debian's redis-server.
 
-use nomadd_tests::ctl::{parse_table, parse_value};
+use nomadd_tests::ctl::{parse_table, value_for_key};
 use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ async fn first_session_commands_succeed() {
     assert!(run.contains("Monitoring evaluation") && run.contains("finished with status \"complete\""), "{run}");
     assert!(run.contains("Deployment completed successfully"), "{run}");
     let status = agent.ctl(&["job", "status", "example"]).await.expect_ok();
-    assert_eq!(parse_value(&status, "Status"), "running");
+    assert_eq!(value_for_key(&status, "Status"), "running");
     assert_eq!(parse_table(&status, "Task Group")[0]["Running"], "1");
 
     std::fs::write(&file, text.replace("count = 1", "count = 3")).unwrap();
@@ -41,7 +41,7 @@ async fn first_session_commands_succeed() {
         "{plan}"
     );
     assert!(plan.contains("- All tasks successfully allocated."), "{plan}");
-    let index = parse_value(&plan, "Job Modify Index");
+    let index = value_for_key(&plan, "Job Modify Index");
     let run = agent.ctl(&["job", "run", "-check-index", &index, "example.nomad.hcl"]).await.expect_ok();
     assert_eq!(run.matches(" created: node").count(), 2, "{run}");
     let outdated = agent.ctl(&["job", "run", "-check-index", &index, "example.nomad.hcl"]).await.expect_code(1);
@@ -67,7 +67,8 @@ async fn first_session_commands_succeed() {
     agent.ctl(&["job", "stop", "example"]).await.expect_ok();
     wait_until("the job is dead", || async {
         let status = agent.ctl(&["job", "status", "example"]).await.expect_ok();
-        if parse_value(&status, "Status") == "dead (stopped)" && parse_table(&status, "Task Group")[0]["Running"] == "0"
+        if value_for_key(&status, "Status") == "dead (stopped)"
+            && parse_table(&status, "Task Group")[0]["Running"] == "0"
         {
             Ok(())
         } else {
@@ -84,8 +85,8 @@ async fn first_session_commands_succeed() {
 /// Inspects one allocation: status, followed logs, and exec.
 async fn inspect(agent: &Agent, id: &str) {
     let status = agent.ctl(&["alloc", "status", id]).await.expect_ok();
-    assert_eq!(parse_value(&status, "Client Status"), "running");
-    assert_eq!(parse_value(&status, "Deployment Health"), "healthy");
+    assert_eq!(value_for_key(&status, "Client Status"), "running");
+    assert_eq!(value_for_key(&status, "Deployment Health"), "healthy");
     assert!(status.contains("Task \"redis\" is \"running\"") && status.contains("Task started by client"), "{status}");
     let address = parse_table(&status, "Label")[0]["Address"].clone();
     assert!(address.contains(':'), "{status}");
@@ -99,8 +100,8 @@ async fn inspect(agent: &Agent, id: &str) {
     let in_shell = ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "echo $NOMAD_TASK_NAME; exit 3"];
     assert_eq!(agent.ctl(&in_shell).await.expect_code(3).stdout.trim(), "redis");
     // A process that a shell leaves behind keeps the terminal open, but must not block the CLI.
-    let leaks_process = "trap '' HUP; sleep 1000 & echo left; exit 4";
-    let with_tty = ["alloc", "exec", "-i=false", "-t=true", id, "/bin/sh", "-c", leaks_process];
+    let leaves_process_behind = "trap '' HUP; sleep 1000 & echo left; exit 4";
+    let with_tty = ["alloc", "exec", "-i=false", "-t=true", id, "/bin/sh", "-c", leaves_process_behind];
     assert_eq!(agent.ctl(&with_tty).await.expect_code(4).stdout.trim(), "left");
 
     // Later output is shown, and Ctrl-C exits with success.

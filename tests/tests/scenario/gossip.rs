@@ -46,7 +46,7 @@ fn format_list_items(list: &Value, fields: &[&str]) -> Vec<String> {
     lines
 }
 
-async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
+async fn wait_until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
     wait_until(&format!("{path} of {} has {expected:?}", host.name()), || async {
         let found = format_list_items(&host.get(path).await?, fields);
         if expected.iter().all(|line| found.iter().any(|row| row == line)) { Ok(()) } else { Err(format!("{found:?}")) }
@@ -55,11 +55,11 @@ async fn until_listed(host: &Host, path: &str, fields: &[&str], expected: &[&str
 }
 
 async fn until_hosts(host: &Host, expected: &[&str]) {
-    until_listed(host, "/v1/agent/hosts", &["Name", "Role", "Status"], expected).await;
+    wait_until_listed(host, "/v1/agent/hosts", &["Name", "Role", "Status"], expected).await;
 }
 
 async fn until_nodes(server: &Host, expected: &[&str]) {
-    until_listed(server, "/v1/nodes", &["Name", "Status"], expected).await;
+    wait_until_listed(server, "/v1/nodes", &["Name", "Status"], expected).await;
 }
 
 async fn until_voters(server: &Host, count: usize) {
@@ -174,11 +174,11 @@ async fn detect_dead_hosts_through_witnesses(lab: Lab) {
 
     // A paused agent's host still responds to its witnesses, and no witness can reach the host behind NAT.
     firewalled.signal_agent("agent", "STOP");
-    lab.set_link(&behind_nat, false);
+    lab.set_link_up(&behind_nat, false);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    lab.set_link(&no_http, false);
+    lab.set_link_up(&no_http, false);
     until_nodes(&server, &["no-http down", "nat ready", "walled ready", "witness ready"]).await;
-    lab.set_link(&firewalled, false);
+    lab.set_link_up(&firewalled, false);
     until_nodes(&server, &["walled down", "nat ready", "witness ready"]).await;
 }
 

@@ -36,12 +36,12 @@ struct HostCluster {
     clients: Vec<(Host, Agent)>,
 }
 
-/// Starts one server with `extra` in its `server` block, and clients, each on its own host.
-async fn start_cluster(clients: usize, extra: &str) -> HostCluster {
+/// Starts one server with `server_settings` in its `server` block, and clients, each on its own host.
+async fn start_cluster(clients: usize, server_settings: &str) -> HostCluster {
     let mut network = Network::new();
     let host = network.add_host();
     let text = format!(
-        "name = \"s1\"\nbind_addr = \"{}\"\nserver {{\n  enabled = true\n  bootstrap_expect = 1\n  {extra}\n}}\n",
+        "name = \"s1\"\nbind_addr = \"{}\"\nserver {{\n  enabled = true\n  bootstrap_expect = 1\n  {server_settings}\n}}\n",
         host.address
     );
     let mut server = Agent::prepare_at(&host.address, &[], &text);

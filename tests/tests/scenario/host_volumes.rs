@@ -19,11 +19,11 @@ async fn a_created_volume_outlives_its_job_and_is_deleted_only_when_unused() {
     agent.write_file("data.hcl", &format!("type = \"host\"\nname = \"data\"\nplugin_id = \"mkdir\"\n{CAPABILITY}"));
     let created = agent.ctl(&["volume", "create", "data.hcl"]).await.expect_ok();
     assert!(created.contains("Volume \"data\" ready"), "{created}");
-    let file = PathBuf::from(ctl::parse_value(&status(&agent, "data").await, "Host Path")).join("kept");
+    let file = PathBuf::from(ctl::value_for_key(&status(&agent, "data").await, "Host Path")).join("kept");
     std::fs::write(&file, "data").unwrap();
 
     let volume = "volume \"data\" {\n  type = \"host\"\n  source = \"data\"\n  sticky = true\n}\n";
-    agent.write_file("user.nomad.hcl", &jobs::service("user", 1, volume, "exec sleep 1000"));
+    agent.write_file("user.nomad.hcl", &jobs::service_hcl("user", 1, volume, "exec sleep 1000"));
     agent.ctl(&["job", "run", "user.nomad.hcl"]).await.expect_ok();
     assert_eq!(ctl::parse_table(&status(&agent, "data").await, "ID        Node ID")[0]["Status"], "running");
     let claims = agent.ctl(&["volume", "claim", "list", "-job", "user"]).await.expect_ok();
@@ -55,7 +55,7 @@ async fn deleting_a_registered_volume_keeps_its_directory() {
     agent.ctl(&["volume", "register", "existing.hcl"]).await.expect_ok();
     wait_until("the node reports the volume", || async {
         let text = status(&agent, "existing").await;
-        if ctl::parse_value(&text, "State") == "ready" { Ok(()) } else { Err(text) }
+        if ctl::value_for_key(&text, "State") == "ready" { Ok(()) } else { Err(text) }
     })
     .await;
     agent.ctl(&["volume", "delete", "-type", "host", "existing"]).await.expect_ok();

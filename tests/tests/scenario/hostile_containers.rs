@@ -46,7 +46,7 @@ async fn fork_bombs_memory_hogs_and_tasks_ignoring_sigterm_are_killed_and_cleane
     let memory_hog = "x=0123456789abcdef; while :; do x=$x$x; done";
     let ignores_term = "trap '' TERM; (trap '' TERM; while :; do sleep 0.1; done) & while :; do sleep 0.1; done";
     let build_job = |name: &str, script: &str, extra: &str| {
-        let job = to_docker_job(&jobs::job(name, "service", 1, jobs::NO_RETRIES, script), &image, extra);
+        let job = to_docker_job(&jobs::job_hcl(name, "service", 1, jobs::NO_RETRIES, script), &image, extra);
         job.replace("kill_timeout = \"2s\"", "kill_timeout = \"300ms\"")
     };
     run_job(&agent, "memory", &build_job("memory", memory_hog, "")).await;
@@ -111,7 +111,7 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
         ("cut", &truncated, "Failed to pull"),
         ("changed", &changed, "Failed to pull"),
     ] {
-        run_job(&agent, name, &to_docker_job(&jobs::batch(name, 1, "true"), image, "")).await;
+        run_job(&agent, name, &to_docker_job(&jobs::batch_hcl(name, 1, "true"), image, "")).await;
         let failed = until_allocation_status(&agent, name, "failed").await;
         let reported = task_events(&failed);
         println!("{reported}");
@@ -119,7 +119,7 @@ async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
         until_clean(&agent, &failed).await;
     }
     // The image store still works for other jobs.
-    run_job(&agent, "good", &to_docker_job(&jobs::batch("good", 1, "true"), &good, "")).await;
+    run_job(&agent, "good", &to_docker_job(&jobs::batch_hcl("good", 1, "true"), &good, "")).await;
     until_allocation_status(&agent, "good", "complete").await;
 }
 
@@ -134,7 +134,7 @@ async fn second_job_with_the_same_static_port_is_blocked_with_the_reason() {
     let port = nomadd_tests::agent::free_port();
     let network = format!("network {{\n port \"http\" {{\n static = {port}\n }}\n}}\n");
     for name in ["first", "second"] {
-        let job = jobs::service(name, 1, &network, "while :; do sleep 0.1; done");
+        let job = jobs::service_hcl(name, 1, &network, "while :; do sleep 0.1; done");
         run_job(&agent, name, &to_docker_job(&job, &image, "ports = [\"http\"]")).await;
         if name == "first" {
             until_allocation_status(&agent, name, "running").await;

@@ -6,7 +6,9 @@ use base64::Engine as _;
 use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
-use self::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_event, until_file};
+use self::support::{
+    IDLE_SCRIPT, curl, job, read_task_file, restartable_agent_config, template, until_event, until_file,
+};
 use super::containers::{run_job, task_events, until_allocation_status};
 
 fn claims(jwt: &str) -> Value {
@@ -75,7 +77,7 @@ async fn a_secret_block_waits_for_its_variable_and_stays_out_of_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn enabling_acls_denies_template_reads_without_restarting_tasks() {
-    let mut agent = Agent::start(&[], &durable_config("", "")).await;
+    let mut agent = Agent::start(&[], &restartable_agent_config("", "")).await;
     let address = agent.address();
     let put = async |token: &str, path: &str, body: &str| {
         let (header, url) = (format!("X-Nomad-Token: {token}"), format!("{address}/v1/{path}"));

@@ -13,7 +13,7 @@ async fn run(agent: &Agent, job: &str) {
 async fn changing_the_log_limits_replaces_the_allocation() {
     let agent = Agent::dev().await;
     agent.wait_until_node_ready().await;
-    let job = jobs::service("web", 1, "", "exec sleep 600");
+    let job = jobs::service_hcl("web", 1, "", "exec sleep 600");
     run(&agent, &job).await;
     let first = agent
         .wait_for_allocations("web", "the task runs", |allocations| {

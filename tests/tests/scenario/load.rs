@@ -10,7 +10,7 @@ async fn all_allocations_run_and_survive_killing_every_server() {
     let scale = Scale { nodes: 100, jobs: 10, allocations_per_job: 100, timeout: Duration::from_secs(600) };
     let outcome = run(scale, |line| println!("{line}")).await;
     assert_eq!(outcome.allocations, 1000, "{outcome}");
-    assert!(outcome.placed_seconds > 0.0 && outcome.placed_seconds <= outcome.seconds, "{outcome}");
+    assert!(outcome.placed_seconds > 0.0 && outcome.placed_seconds <= outcome.running_seconds, "{outcome}");
     assert_eq!(outcome.running_before_kill, [1000, 1000, 1000], "before the servers were killed");
     assert_eq!(outcome.running_after_restart, [1000, 1000, 1000], "after the servers were killed");
     assert_eq!(outcome.running_after_restore, [1000, 1000, 1000], "after a snapshot was restored");

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use nomadd_api::{ApiError, Request};
 use nomadd_tests::agent::free_port;
-use nomadd_tests::cluster::{server, tls_config, try_get};
+use nomadd_tests::cluster::{prepare_server, tls_config, try_get};
 use nomadd_tests::ctl::ctl;
 use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ async fn a_workload_identity_signs_in_through_the_jwks_and_a_binding_rule() {
     let identity = "identity {\n name = \"sso\"\n aud = [\"sso\"]\n ttl = \"1h\"\n file = true\n }\n driver ";
     let jwt_path = agent.path().join("identity.jwt");
     let script = format!("cp secrets/nomad_sso.jwt {0}.new; mv {0}.new {0}", jwt_path.display());
-    agent.write_file("ops.nomad.hcl", &jobs::batch("ops", 1, &script).replacen("driver ", identity, 1));
+    agent.write_file("ops.nomad.hcl", &jobs::batch_hcl("ops", 1, &script).replacen("driver ", identity, 1));
     agent.ctl(&["job", "run", "-detach", "-token", ROOT_TOKEN, "ops.nomad.hcl"]).await.expect_ok();
     let jwt = wait_until("the task has its identity", || async { std::fs::read_to_string(&jwt_path) }).await;
 
@@ -143,7 +143,7 @@ async fn a_user_signs_in_at_a_real_oidc_provider() {
 async fn start_region_server(region: &str, certificates: &Path) -> Agent {
     ctl(NO_AGENT, &["tls", "cert", "create", "-server", "-region", region], certificates).await.expect_ok();
     let tls = tls_config(certificates, "server").replace("/global-", &format!("/{region}-"));
-    let mut agent = server(region, 1, "  authoritative_region = \"west\"\n");
+    let mut agent = prepare_server(region, 1, "  authoritative_region = \"west\"\n");
     let acl = format!("acl {{\n  enabled = true\n  replication_token = \"{ROOT_TOKEN}\"\n}}\n");
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
     agent.write_file("agent.hcl", &format!("region = \"{region}\"\n{tls}{acl}{text}"));

@@ -10,7 +10,7 @@ async fn job_logs_are_searched_and_time_filters_need_a_journal() {
     let agent = Agent::start(&["-dev"], "client {\n  journal = false\n}\n").await;
     agent.wait_until_node_ready().await;
     let script = "for i in 1 2 3; do echo line $i; done; echo trouble >&2";
-    agent.write_file("web.nomad.hcl", &jobs::batch("web", 1, script));
+    agent.write_file("web.nomad.hcl", &jobs::batch_hcl("web", 1, script));
     agent.ctl(&["job", "run", "--wait", "web.nomad.hcl"]).await.expect_ok();
     let logs = async |arguments: &[&str]| agent.ctl(&[&["job", "logs"], arguments, &["web"]].concat()).await;
 

@@ -17,8 +17,8 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     let listed = agent.ctl(&["namespace", "list"]).await.expect_ok();
     assert_eq!(listed, "Name     Description\ndefault  Default shared namespace\nteam-a   team a\nteam-b   team b\n");
     let status = agent.ctl(&["namespace", "status", "team-b"]).await.expect_ok();
-    assert_eq!(ctl::parse_value(&status, "Enabled Drivers"), "raw_exec");
-    assert_eq!(ctl::parse_value(&status, "owner"), "bob");
+    assert_eq!(ctl::value_for_key(&status, "Enabled Drivers"), "raw_exec");
+    assert_eq!(ctl::value_for_key(&status, "owner"), "bob");
     let bad = agent.ctl(&["namespace", "apply", "team c!"]).await.expect_code(1).stderr;
     assert!(bad.contains("* invalid name \"team c!\". Must match regex ^[a-zA-Z0-9-]{1,128}$"), "{bad}");
 
@@ -28,7 +28,7 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
     assert!(agent.ctl(&["namespace", "inspect", "team-c"]).await.expect_ok().contains("by pipe"));
     agent.ctl(&["namespace", "delete", "team-c"]).await.expect_ok();
 
-    agent.write_file("svc.nomad.hcl", &jobs::service("svc", 1, "", "exec sleep 1000"));
+    agent.write_file("svc.nomad.hcl", &jobs::service_hcl("svc", 1, "", "exec sleep 1000"));
     let payload = agent.ctl(&["job", "run", "-output", "svc.nomad.hcl"]).await.expect_ok();
     let mut payload: serde_json::Value = serde_json::from_str(&payload).unwrap();
     payload["Namespace"] = "nowhere".into();
@@ -54,7 +54,7 @@ async fn a_namespace_is_applied_used_and_deleted_when_it_is_empty() {
         assert!(is_non_empty(&agent.get(&format!("{path}?namespace=team-a")).await), "{path}");
         assert!(is_non_empty(&agent.get(&format!("{path}?namespace=*")).await), "{path}");
     }
-    let docker = jobs::service("docker", 1, "", "true").replace("raw_exec", "docker");
+    let docker = jobs::service_hcl("docker", 1, "", "true").replace("raw_exec", "docker");
     agent.write_file("docker.nomad.hcl", &docker);
     let refused = agent.ctl(&["job", "run", "-namespace=team-b", "docker.nomad.hcl"]).await.expect_code(1).stderr;
     assert!(refused.contains("* used task driver \"docker\" is not allowed in namespace \"team-b\""), "{refused}");
@@ -84,7 +84,7 @@ async fn namespace_sets_the_default_and_allowed_node_pools() {
     let rules = "name = \"ml\"\nnode_pool_config {\n  default = \"gpu\"\n  allowed = [\"gpu\"]\n}\n";
     agent.write_file("ml.hcl", rules);
     agent.ctl(&["namespace", "apply", "ml.hcl"]).await.expect_ok();
-    let job = jobs::service("train", 1, "", "exec sleep 1000");
+    let job = jobs::service_hcl("train", 1, "", "exec sleep 1000");
     agent.write_file("train.nomad.hcl", &job);
     agent.ctl(&["job", "run", "-detach", "-namespace=ml", "train.nomad.hcl"]).await.expect_ok();
     let stored = agent.get("/v1/job/train?namespace=ml").await;
@@ -123,12 +123,12 @@ async fn node_pool_is_created_by_its_first_node_and_not_deletable_while_in_use()
         "Successfully applied node pool \"example\"!\n"
     );
     let info = agent.ctl(&["node", "pool", "info", "example"]).await.expect_ok();
-    assert_eq!(ctl::parse_value(&info, "Scheduler Algorithm"), "spread");
-    assert_eq!(ctl::parse_value(&info, "Node Identity TTL"), "24h0m0s");
+    assert_eq!(ctl::value_for_key(&info, "Scheduler Algorithm"), "spread");
+    assert_eq!(ctl::value_for_key(&info, "Node Identity TTL"), "24h0m0s");
 
     // A job of the pool runs on its node; one of a pool without nodes waits.
     let job = |name: &str, pool: &str| {
-        jobs::service(name, 1, "", "exec sleep 1000").replacen(
+        jobs::service_hcl(name, 1, "", "exec sleep 1000").replacen(
             "type =",
             &format!("node_pool = \"{pool}\"\n  type ="),
             1,

@@ -1,7 +1,7 @@
 //! Node operations: draining, cancelling a drain, and metadata that constraints see.
 
 use nomadd_tests::agent::PERSISTENT_STATE_CONFIG;
-use nomadd_tests::ctl::parse_value;
+use nomadd_tests::ctl::value_for_key;
 use nomadd_tests::{Agent, Cluster};
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ fn count_running(allocations: &[Value]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_migrates_what_it_can_and_stops_the_rest_at_its_deadline() {
     let agent = Agent::dev().await;
-    agent.write_file("web.nomad.hcl", &jobs::service("web", 2, MIGRATE, SLEEP));
+    agent.write_file("web.nomad.hcl", &jobs::service_hcl("web", 2, MIGRATE, SLEEP));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     let node = local_node(&agent).await["ID"].as_str().unwrap().to_owned();
 
@@ -31,8 +31,8 @@ async fn drain_migrates_what_it_can_and_stops_the_rest_at_its_deadline() {
     monitor.wait_for_output("Ctrl-C to stop monitoring: will not cancel the node drain").await;
     monitor.wait_for_output(&format!("Node {node:?} drain strategy set")).await;
     let status = agent.ctl(&["node", "status", &node]).await.expect_ok();
-    assert!(parse_value(&status, "Drain").starts_with("true; "), "{status}");
-    assert_eq!(parse_value(&status, "Eligibility"), "ineligible");
+    assert!(value_for_key(&status, "Drain").starts_with("true; "), "{status}");
+    assert_eq!(value_for_key(&status, "Eligibility"), "ineligible");
     // One allocation may migrate at a time, and no node is available for its replacement.
     let allocations = agent
         .wait_for_allocations("web", "one allocation has stopped", |allocations| count_running(allocations) == 1)
@@ -71,7 +71,7 @@ async fn drain_migrates_what_it_can_and_stops_the_rest_at_its_deadline() {
     assert_eq!((&last["Subsystem"], &last["Message"]), (&"Drain".into(), &"Node drain complete".into()));
     assert_eq!(last["Details"]["deadline_reached"], "true");
     let status = agent.ctl(&["node", "status", &node]).await.expect_ok();
-    assert_eq!(parse_value(&status, "Drain"), "false");
+    assert_eq!(value_for_key(&status, "Drain"), "false");
     assert!(status.contains("Node drain strategy set"), "{status}");
 
     let unset = agent.ctl(&["node", "drain", "-disable", "-yes", &node[..8]]).await.expect_ok();
@@ -84,8 +84,8 @@ async fn drain_migrates_what_it_can_and_stops_the_rest_at_its_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() {
     let agent = Agent::dev().await;
-    agent.write_file("sums.nomad.hcl", &jobs::batch("sums", 1, SLEEP));
-    agent.write_file("agent.nomad.hcl", &jobs::job("agent", "system", 1, "", SLEEP));
+    agent.write_file("sums.nomad.hcl", &jobs::batch_hcl("sums", 1, SLEEP));
+    agent.write_file("agent.nomad.hcl", &jobs::job_hcl("agent", "system", 1, "", SLEEP));
     for file in ["sums.nomad.hcl", "agent.nomad.hcl"] {
         agent.ctl(&["job", "run", file]).await.expect_ok();
     }
@@ -97,7 +97,7 @@ async fn a_drain_waits_for_batch_jobs_leaves_system_jobs_and_can_be_cancelled() 
         agent.ctl(&["node", "drain", "-enable", "-no-deadline", "-ignore-system", "-detach", &node]).await.expect_ok();
     assert_eq!(set.trim_end(), format!("Node {node:?} drain strategy set"), "a full ID needs no confirmation");
     let status = agent.ctl(&["node", "status", "-self"]).await.expect_ok();
-    assert_eq!(parse_value(&status, "Drain"), "true; no deadline; ignoring system jobs");
+    assert_eq!(value_for_key(&status, "Drain"), "true; no deadline; ignoring system jobs");
     let refused = agent.ctl(&["node", "eligibility", "-enable", "-self"]).await.expect_code(1);
     assert!(refused.stderr.contains("while it is draining"), "{}", refused.stderr);
     assert_eq!(count_running(&agent.allocations("sums").await), 1, "a batch job is left to finish");
@@ -124,7 +124,7 @@ async fn dynamic_node_meta_affects_constraints_and_survives_a_restart() {
     let mut agent = Agent::start(&[], &configuration).await;
     agent.wait_until_node_ready().await;
     let gold = "constraint {\n  attribute = \"${meta.tier}\"\n  value = \"gold\"\n}\n";
-    agent.write_file("gold.nomad.hcl", &jobs::service("gold", 1, gold, SLEEP));
+    agent.write_file("gold.nomad.hcl", &jobs::service_hcl("gold", 1, gold, SLEEP));
     agent.ctl(&["job", "run", "-detach", "gold.nomad.hcl"]).await.expect_ok();
     assert_eq!(agent.allocations("gold").await.len(), 0);
     agent.ctl(&["node", "meta", "apply", "tier=gold", "rack=r9"]).await.expect_ok();
@@ -188,5 +188,5 @@ async fn node_status_supports_all_listing_flags() {
         assert!(full.contains(fragment), "{fragment:?} is missing:\n{full}");
     }
     let short = status(client, &["-self", "-short"]).await.expect_ok();
-    assert!(parse_value(&short, "Name") == "c1" && !short.contains("Host Resource Utilization"), "{short}");
+    assert!(value_for_key(&short, "Name") == "c1" && !short.contains("Host Resource Utilization"), "{short}");
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::process::Stdio;
 
-use nomadd_tests::agent::binary;
+use nomadd_tests::agent::binary_path;
 use nomadd_tests::{Agent, process, wait_until};
 
 use super::jobs;
@@ -13,7 +13,7 @@ async fn allocation_fields_have_nomads_names() {
     let agent = Agent::dev().await;
     agent.write_file(
         "web.nomad.hcl",
-        &jobs::job("web", "service", 1, "update {\n  min_healthy_time = \"1ms\"\n}\n", "exec sleep 600"),
+        &jobs::job_hcl("web", "service", 1, "update {\n  min_healthy_time = \"1ms\"\n}\n", "exec sleep 600"),
     );
     let run = agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     assert!(run.contains("successful"), "{run}");
@@ -53,7 +53,7 @@ async fn allocation_fields_have_nomads_names() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_in_quick_succession_are_coalesced() {
     let agent = Agent::dev().await;
-    agent.write_file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
+    agent.write_file("web.nomad.hcl", &jobs::job_hcl("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
     let allocations = agent
         .wait_for_allocations("web", "the task runs", |allocations| {
@@ -68,7 +68,7 @@ async fn restarts_in_quick_succession_are_coalesced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_cover_the_node_jobs_and_tasks() {
     let agent = Agent::dev().await;
-    agent.write_file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
+    agent.write_file("web.nomad.hcl", &jobs::job_hcl("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
     agent
         .wait_for_allocations("web", "the task runs", |items| {
@@ -128,7 +128,7 @@ async fn external_plugins_are_logged_and_not_executed() {
 async fn agent_with_unwritable_stdout_serves_and_stops_its_tasks() {
     // Only its directory and ports are used; the process is started here.
     let agent = Agent::prepare(&["-dev"], "");
-    let mut child = tokio::process::Command::new(binary("nomadd"))
+    let mut child = tokio::process::Command::new(binary_path("nomadd"))
         .args(["agent", "-dev", "-config"])
         .arg(agent.path().join("agent.hcl"))
         .stdin(Stdio::null())
@@ -138,7 +138,7 @@ async fn agent_with_unwritable_stdout_serves_and_stops_its_tasks() {
         .spawn()
         .unwrap();
     agent.wait_until_node_ready().await;
-    agent.write_file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
+    agent.write_file("web.nomad.hcl", &jobs::job_hcl("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
     let allocations = agent
         .wait_for_allocations("web", "the task runs", |allocations| {

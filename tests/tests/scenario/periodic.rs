@@ -45,8 +45,11 @@ async fn no_launch_is_missed_when_the_leader_dies() {
     let mut cluster = Cluster::form(3, 0).await;
     let leader = cluster.leader().await;
     let survivor = (leader + 1) % 3;
-    let text =
-        jobs::batch("tick", 1, "true").replacen("group ", "periodic {\n crons = [\"* * * * * * *\"]\n }\n group ", 1);
+    let text = jobs::batch_hcl("tick", 1, "true").replacen(
+        "group ",
+        "periodic {\n crons = [\"* * * * * * *\"]\n }\n group ",
+        1,
+    );
     cluster.servers[survivor].write_file("tick.nomad.hcl", &text);
     cluster.servers[survivor].ctl_with_retry(&["job", "run", "tick.nomad.hcl"]).await;
     until_children(&cluster.servers[survivor], "tick", 1).await;

@@ -9,7 +9,7 @@ use super::jobs;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_placement_that_fails_is_explained() {
     let agent = Agent::dev().await;
-    agent.write_file("never.nomad.hcl", &jobs::job("never", "batch", 1, UNSATISFIABLE_CONSTRAINT, "exit 0"));
+    agent.write_file("never.nomad.hcl", &jobs::job_hcl("never", "batch", 1, UNSATISFIABLE_CONSTRAINT, "exit 0"));
     let run = agent.ctl(&["job", "run", "never.nomad.hcl"]).await.expect_code(2).stdout;
     for fragment in [
         "finished with status \"complete\" but failed to place all allocations:",
@@ -28,7 +28,7 @@ async fn a_placement_that_fails_is_explained() {
         "names the required and the actual value:\n{explanation}"
     );
 
-    let big = jobs::job("big", "batch", 1, "", "exit 0").replace("memory = 16", "memory = 9000000");
+    let big = jobs::job_hcl("big", "batch", 1, "", "exit 0").replace("memory = 16", "memory = 9000000");
     agent.write_file("big.nomad.hcl", &big);
     let run = agent.ctl(&["job", "run", "big.nomad.hcl"]).await.expect_code(2).stdout;
     assert!(run.contains("* Dimension \"memory\" exhausted on 1 nodes"), "{run}");
@@ -41,7 +41,7 @@ async fn a_blocked_job_is_placed_when_capacity_is_freed() {
     let agent = Agent::dev().await;
     let node = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();
     agent.ctl(&["node", "eligibility", "-disable", &node]).await.expect_ok();
-    agent.write_file("later.nomad.hcl", &jobs::batch("later", 1, "exit 0"));
+    agent.write_file("later.nomad.hcl", &jobs::batch_hcl("later", 1, "exit 0"));
     agent.ctl(&["job", "run", "later.nomad.hcl"]).await.expect_code(2);
     agent.ctl(&["node", "eligibility", "-enable", &node]).await.expect_ok();
     agent
@@ -72,7 +72,7 @@ async fn a_follower_places_for_a_leader_that_has_no_workers() {
     })
     .await;
     let client = &cluster.clients[0];
-    client.write_file("web.nomad.hcl", &jobs::service("web", 1, "", "exec sleep 1000"));
+    client.write_file("web.nomad.hcl", &jobs::service_hcl("web", 1, "", "exec sleep 1000"));
     client.ctl_with_retry(&["job", "run", "-detach", "web.nomad.hcl"]).await;
     until_running(client, "web", 1).await;
 }

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-use nomadd_tests::cluster::{ExtraConfig, client, server, tls_config, try_get};
+use nomadd_tests::cluster::{ExtraConfig, prepare_client, prepare_server, tls_config, try_get};
 use nomadd_tests::ctl::{ctl, parse_table};
 use nomadd_tests::{Agent, Cluster, wait_until};
 
@@ -33,7 +33,7 @@ async fn until_namespace_count(agent: &Agent, count: usize) {
     .await;
 }
 
-async fn until_healthy(agent: &Agent) {
+async fn wait_until_healthy(agent: &Agent) {
     wait_until("the servers are healthy", || async {
         let health = agent.ctl(&["operator", "autopilot", "health"]).await;
         if health.stdout.starts_with("Healthy: true") { Ok(()) } else { Err(health) }
@@ -59,7 +59,7 @@ fn copy_files(from: &Path, to: &Path) {
 
 /// A client with the certificates of a directory.
 fn client_with_certs(name: &str, servers: &[Agent], directory: &Path) -> Agent {
-    let agent = client(name, servers);
+    let agent = prepare_client(name, servers);
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
     agent.write_file("agent.hcl", &(tls_config(directory, "client") + &text));
     agent
@@ -105,7 +105,7 @@ async fn last_server_recovers_with_peers_json_and_admits_a_new_server() {
 
     // By default a new server becomes a voter only after 10 s.
     survivor.ctl(&["operator", "autopilot", "set-config", "-server-stabilization-time", "0s"]).await.expect_ok();
-    let mut new_server = server("s4", 3, "");
+    let mut new_server = prepare_server("s4", 3, "");
     new_server.restart().await;
     join_with_retry(&new_server, &survivor).await;
     for agent in [&survivor, &new_server] {
@@ -118,10 +118,10 @@ async fn last_server_recovers_with_peers_json_and_admits_a_new_server() {
 #[tokio::test(flavor = "multi_thread")]
 async fn running_cluster_migrates_to_tls_one_agent_at_a_time() {
     // The client keeps its tasks however long it is disconnected.
-    let extra = ExtraConfig { server: "  heartbeat_grace = \"10m\"\n".to_owned(), ..ExtraConfig::default() };
+    let extra = ExtraConfig { server_block: "  heartbeat_grace = \"10m\"\n".to_owned(), ..ExtraConfig::default() };
     let Cluster { servers, clients } = Cluster::form_with(3, 1, &extra).await;
     let mut agents: Vec<Agent> = servers.into_iter().chain(clients).collect();
-    agents[3].write_file("held.nomad.hcl", &jobs::service("held", 1, "", "exec sleep 1000"));
+    agents[3].write_file("held.nomad.hcl", &jobs::service_hcl("held", 1, "", "exec sleep 1000"));
     agents[3].ctl_with_retry(&["job", "run", "-detach", "held.nomad.hcl"]).await;
     let running_before = until_running(&agents[3], "held", 1).await;
     let directory = tempfile::tempdir().unwrap();
@@ -143,7 +143,7 @@ async fn running_cluster_migrates_to_tls_one_agent_at_a_time() {
             agents[index].restart().await;
             create_namespace(&agents[index], &format!("n{written}")).await;
             written += 1;
-            until_healthy(&agents[index]).await;
+            wait_until_healthy(&agents[index]).await;
         }
     }
     until_namespace_count(&agents[0], written).await;
@@ -174,7 +174,7 @@ async fn ca_rotation_keeps_connections_open() {
     };
     let mut cluster = Cluster::form_with(3, 1, &extra).await;
     let first = &cluster.servers[0];
-    first.write_file("held.nomad.hcl", &jobs::service("held", 1, "", "exec sleep 1000"));
+    first.write_file("held.nomad.hcl", &jobs::service_hcl("held", 1, "", "exec sleep 1000"));
     first.ctl_with_retry(&["job", "run", "-detach", "held.nomad.hcl"]).await;
     let running = until_running(first, "held", 1).await;
     let id = running[0].0.as_str();
@@ -217,5 +217,5 @@ async fn ca_rotation_keeps_connections_open() {
     let leader = cluster.leader().await;
     cluster.servers[leader].interrupt();
     cluster.servers[leader].restart().await;
-    until_healthy(&cluster.servers[leader]).await;
+    wait_until_healthy(&cluster.servers[leader]).await;
 }

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use nomadd_tests::ctl::parse_value;
+use nomadd_tests::ctl::value_for_key;
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, wait_until};
 
@@ -105,7 +105,7 @@ async fn run_tutorial(directory: &Path) {
             .ctl(&["job", "dispatch", "-wait", "-meta", &format!("budget={budget}"), "pytechco-setup"])
             .await
             .expect_ok();
-        assert!(parse_value(&dispatched, "Dispatched Job ID").starts_with("pytechco-setup/dispatch-"));
+        assert!(value_for_key(&dispatched, "Dispatched Job ID").starts_with("pytechco-setup/dispatch-"));
         until_page("the budget is set", |page| page.lines().next() == Some(budget)).await;
     }
 
@@ -119,7 +119,7 @@ async fn run_tutorial(directory: &Path) {
     );
     let employee = page.lines().nth(1).unwrap().split(' ').next().unwrap();
     assert!(
-        parse_value(&agent.ctl(&["alloc", "status", employee]).await.expect_ok(), "Job ID")
+        value_for_key(&agent.ctl(&["alloc", "status", employee]).await.expect_ok(), "Job ID")
             .starts_with("pytechco-employee/periodic-")
     );
 

@@ -19,8 +19,8 @@ exit 7"#;
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     let mut agent = Agent::with_persistent_state().await;
-    agent.write_file("counts.nomad.hcl", &jobs::service("counts", 1, "", COUNTER_SCRIPT));
-    agent.write_file("ends.nomad.hcl", &jobs::batch("ends", 1, EXIT_ON_FILE_SCRIPT));
+    agent.write_file("counts.nomad.hcl", &jobs::service_hcl("counts", 1, "", COUNTER_SCRIPT));
+    agent.write_file("ends.nomad.hcl", &jobs::batch_hcl("ends", 1, EXIT_ON_FILE_SCRIPT));
     agent.ctl(&["job", "run", "counts.nomad.hcl"]).await.expect_ok();
     agent.ctl(&["job", "run", "-detach", "ends.nomad.hcl"]).await.expect_ok();
     let is_running =

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::containers::{run_job, until_allocation_status};
-use super::identity::support::{IDLE_SCRIPT, curl, durable_config, job, read_task_file, template, until_file};
+use super::identity::support::{
+    IDLE_SCRIPT, curl, job, read_task_file, restartable_agent_config, template, until_file,
+};
 
 /// Starts an empty Consul. Returns `None` if it is not installed.
 fn start_consul(port: u16) -> Option<Child> {
@@ -22,7 +24,7 @@ fn start_consul(port: u16) -> Option<Child> {
     command.stdout(Stdio::null()).kill_on_drop(true).spawn().ok()
 }
 
-async fn put(port: u16, path: &str, body: &str) {
+async fn put_to_consul(port: u16, path: &str, body: &str) {
     wait_until(path, || async {
         let (status, body) = curl(&["-X", "PUT", "-d", body, &format!("http://127.0.0.1:{port}/v1/{path}")]).await;
         if status == 200 { Ok(()) } else { Err(body) }
@@ -45,10 +47,16 @@ async fn until_passing(port: u16, count: usize) -> Value {
 async fn services_and_templates_use_an_external_consul_and_survive_its_outage() {
     let port = free_port();
     let Some(mut process) = start_consul(port) else { return nomadd_testkit::skip("consul is not installed") };
-    put(port, "kv/app/color", "red").await;
-    put(port, "agent/service/register", &json!({"Name": "db", "Address": "10.1.1.1", "Port": 5432}).to_string()).await;
+    put_to_consul(port, "kv/app/color", "red").await;
+    put_to_consul(
+        port,
+        "agent/service/register",
+        &json!({"Name": "db", "Address": "10.1.1.1", "Port": 5432}).to_string(),
+    )
+    .await;
     let mut agent =
-        Agent::start(&[], &durable_config("", &format!("consul {{\n address = \"127.0.0.1:{port}\"\n}}"))).await;
+        Agent::start(&[], &restartable_agent_config("", &format!("consul {{\n address = \"127.0.0.1:{port}\"\n}}")))
+            .await;
     agent.wait_until_node_ready().await;
 
     let check = |extra: &str| format!("check {{\n interval = \"1s\"\n timeout = \"5s\"\n{extra}\n}}\n");
@@ -91,7 +99,7 @@ async fn services_and_templates_use_an_external_consul_and_survive_its_outage() 
     // A restart of the agent leaves the registration as it is.
     agent.kill();
     agent.restart().await;
-    put(port, "kv/app/color", "blue").await;
+    put_to_consul(port, "kv/app/color", "blue").await;
     let rendered = until_file(&agent, &allocation, "local/a", |text| text.starts_with("blue")).await;
     assert_eq!(until_passing(port, 1).await[0]["Service"]["CreateIndex"], registered[0]["Service"]["CreateIndex"]);
 

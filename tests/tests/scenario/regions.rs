@@ -1,7 +1,7 @@
 //! Two federated regions: requests are forwarded between them, and their servers stay in separate Raft clusters.
 
 use nomadd_api::Request;
-use nomadd_tests::cluster::{client, server, try_get};
+use nomadd_tests::cluster::{prepare_client, prepare_server, try_get};
 use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
@@ -46,11 +46,11 @@ async fn until_leader(agent: &Agent) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_for_another_region_is_forwarded() {
-    let west = start_in_region(server("w1", 1, ""), "west");
-    let east = start_in_region(server("e1", 1, ""), "east");
+    let west = start_in_region(prepare_server("w1", 1, ""), "west");
+    let east = start_in_region(prepare_server("e1", 1, ""), "east");
     until_leader(&west).await;
     until_leader(&east).await;
-    let west_client = start_in_region(client("c1", std::slice::from_ref(&west)), "west");
+    let west_client = start_in_region(prepare_client("c1", std::slice::from_ref(&west)), "west");
     wait_until("the client is ready", || async {
         let nodes = try_get(&west, "/v1/nodes").await?;
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(nodes.to_string()) }
@@ -107,7 +107,7 @@ async fn request_for_another_region_is_forwarded() {
 
     // A server that joins one region at startup learns of all regions.
     let join = format!("  start_join = [\"{}\"]\n", west.serf_address());
-    let north = start_in_region(server("n1", 1, &join), "north");
+    let north = start_in_region(prepare_server("n1", 1, &join), "north");
     wait_until("the new server lists all regions", || async {
         let regions = try_get(&north, "/v1/regions").await?;
         if regions == serde_json::json!(["east", "north", "west"]) { Ok(()) } else { Err(regions.to_string()) }

@@ -21,6 +21,6 @@ async fn an_image_comes_from_the_mirror_while_its_registry_is_down() {
         return;
     }
     mirror.push("cache/app:1", "echo mirrored > etc/motd", &[]);
-    let job = to_docker_job(&jobs::batch("mirrored", 1, "cat /etc/motd"), &format!("{down_registry}/app:1"), "");
+    let job = to_docker_job(&jobs::batch_hcl("mirrored", 1, "cat /etc/motd"), &format!("{down_registry}/app:1"), "");
     assert_eq!(run_for_output(&agent, "mirrored", &job).await.trim(), "mirrored");
 }

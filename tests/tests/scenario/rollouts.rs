@@ -15,7 +15,7 @@ async fn submit(agent: &Agent, job_type: &str, update: &str, script: &str) {
     let group_blocks = format!("update {{\n  min_healthy_time = \"200ms\"\n{update}\n}}\n{no_retries}");
     agent.write_file(
         "web.nomad.hcl",
-        &jobs::job("web", job_type, if job_type == "system" { 1 } else { 2 }, &group_blocks, script),
+        &jobs::job_hcl("web", job_type, if job_type == "system" { 1 } else { 2 }, &group_blocks, script),
     );
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.expect_ok();
 }

@@ -24,7 +24,7 @@ fn list_files(directory: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn private_keys_are_in_no_log_and_no_snapshot() {
     let mut agent = Agent::with_persistent_state().await;
-    agent.write_file("job.nomad.hcl", &jobs::batch("job", 1, "exit 0"));
+    agent.write_file("job.nomad.hcl", &jobs::batch_hcl("job", 1, "exit 0"));
     agent.ctl(&["job", "run", "--wait", "job.nomad.hcl"]).await.expect_ok();
     agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
     let public_key = agent.get("/.well-known/jwks.json").await["keys"][0]["x"].as_str().unwrap().to_owned();

@@ -1,13 +1,13 @@
 //! Server diagnostics with the real binaries: why a cluster has no leader, and the log lines of a node's life cycle.
 
-use nomadd_tests::cluster::{server, try_get};
+use nomadd_tests::cluster::{prepare_server, try_get};
 use nomadd_tests::{Agent, wait_until};
 
 use super::cluster::join_with_retry;
 
 /// Starts a server that expects two servers in `region`.
 fn start_server_in(region: &str, name: &str) -> Agent {
-    let mut agent = server(name, 2, "");
+    let mut agent = prepare_server(name, 2, "");
     let file = agent.path().join("agent.hcl");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, format!("region = \"{region}\"\n{text}")).unwrap();

@@ -10,12 +10,12 @@ use super::jobs;
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
     let agent = Agent::with_persistent_state().await;
-    agent.write_file("kept.nomad.hcl", &jobs::service("kept", 1, "", "exec sleep 1000"));
+    agent.write_file("kept.nomad.hcl", &jobs::service_hcl("kept", 1, "", "exec sleep 1000"));
     agent.ctl(&["job", "run", "kept.nomad.hcl"]).await.expect_ok();
     let saved = agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.expect_ok();
     assert!(saved.contains("state.snap"), "{saved}");
     agent.ctl(&["job", "stop", "-purge", "kept"]).await.expect_ok();
-    agent.write_file("new.nomad.hcl", &jobs::batch("new", 1, "exit 0"));
+    agent.write_file("new.nomad.hcl", &jobs::batch_hcl("new", 1, "exit 0"));
     agent.ctl(&["job", "run", "-detach", "new.nomad.hcl"]).await.expect_ok();
 
     let api = agent.api();
@@ -43,7 +43,7 @@ async fn restore_reverts_the_state_and_rejects_a_corrupt_snapshot() {
         if running.any(|allocation| allocation["PreviousAllocation"].is_string()) { Ok(()) } else { Err(allocations) }
     })
     .await;
-    agent.write_file("after.nomad.hcl", &jobs::batch("after", 1, "exit 0"));
+    agent.write_file("after.nomad.hcl", &jobs::batch_hcl("after", 1, "exit 0"));
     agent.ctl(&["job", "run", "--wait", "after.nomad.hcl"]).await.expect_ok();
 
     let mut bytes = std::fs::read(agent.path().join("state.snap")).unwrap();
@@ -61,7 +61,7 @@ async fn acknowledged_writes_survive_a_kill() {
     let mut agent = Agent::with_persistent_state().await;
     for number in 0..20 {
         let name = format!("job-{number}");
-        agent.write_file("job.nomad.hcl", &jobs::batch(&name, 0, "exit 0"));
+        agent.write_file("job.nomad.hcl", &jobs::batch_hcl(&name, 0, "exit 0"));
         agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.expect_ok();
     }
     agent.kill();

@@ -3,11 +3,11 @@
 use std::process::{Command, Output};
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::{binary, free_port};
-use nomadd_tests::cluster::server;
+use nomadd_tests::agent::{binary_path, free_port};
+use nomadd_tests::cluster::prepare_server;
 
 fn run_agent(arguments: &[&str]) -> Output {
-    Command::new(binary("nomadd")).arg("agent").args(arguments).output().unwrap()
+    Command::new(binary_path("nomadd")).arg("agent").args(arguments).output().unwrap()
 }
 
 #[track_caller]
@@ -82,7 +82,7 @@ fn an_unwritable_data_directory_is_refused() {
 #[test]
 fn server_fails_to_start_if_start_join_is_unreachable() {
     let unreachable = format!("127.0.0.1:{}", free_port());
-    let agent = server("alone", 1, &format!("  start_join = [\"{unreachable}\"]\n"));
+    let agent = prepare_server("alone", 1, &format!("  start_join = [\"{unreachable}\"]\n"));
     let output = run_agent(&[&format!("-config={}", agent.path().join("agent.hcl").display())]);
     assert_start_fails(&output, &["cannot join any server in start_join", &unreachable]);
 }

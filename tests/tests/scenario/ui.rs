@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use nomadd_tests::Agent;
-use nomadd_tests::agent::binary;
+use nomadd_tests::agent::binary_path;
 use tokio::process::Command;
 
 /// Enough capacity for the scripts' jobs on any machine.
@@ -19,7 +19,7 @@ async fn run_script(name: &str, agent: &Agent) {
     let runner = Path::new(env!("CARGO_MANIFEST_DIR")).join("../daemon/ui/run");
     let mut command = Command::new(runner);
     command.arg(name).env("NOMAD_ADDR", agent.address()).env_remove("NOMAD_TOKEN").kill_on_drop(true);
-    command.env("CSI_PLUGIN", binary("nomadd-csi-plugin"));
+    command.env("CSI_PLUGIN", binary_path("nomadd-csi-plugin"));
     let output = command.output().await.unwrap();
     assert!(output.status.success(), "{name}.mjs failed:\n{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -9,7 +9,8 @@ use super::jobs;
 async fn destructive_update_respects_max_parallel() {
     let agent = Agent::dev().await;
     let update = "update {\n  max_parallel = 1\n  min_healthy_time = \"0s\"\n}\n";
-    let job_text = |marker: &str| jobs::job("web", "service", 4, update, &format!("echo {marker}\nexec sleep 1000"));
+    let job_text =
+        |marker: &str| jobs::job_hcl("web", "service", 4, update, &format!("echo {marker}\nexec sleep 1000"));
     agent.write_file("web.nomad.hcl", &job_text("one"));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     agent.write_file("web.nomad.hcl", &job_text("two"));
@@ -54,7 +55,7 @@ async fn job_restart_restarts_one_allocation_at_a_time() {
         "trap 'echo told >> {path}; sleep 1; echo ends >> {path}; exit 0' INT TERM\necho up >> {path}\n\
          while :; do sleep 0.05; done"
     );
-    agent.write_file("web.nomad.hcl", &jobs::with_long_kill_timeout(&jobs::service("web", 2, "", &script)));
+    agent.write_file("web.nomad.hcl", &jobs::with_long_kill_timeout(&jobs::service_hcl("web", 2, "", &script)));
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.expect_ok();
     wait_until("both tasks have set their traps", || async {
         let written = std::fs::read_to_string(&log).unwrap_or_default();
@@ -81,7 +82,7 @@ async fn new_version_starts_only_after_its_predecessor_on_the_node_exits() {
             "mkdir {path}/lock || echo twice >> {path}/log\ntrap 'sleep 1; rmdir {path}/lock; exit 0' INT TERM\n\
              echo {marker} >> {path}/log\nwhile :; do sleep 0.05; done"
         );
-        jobs::with_long_kill_timeout(&jobs::service("db", 1, &network, &script))
+        jobs::with_long_kill_timeout(&jobs::service_hcl("db", 1, &network, &script))
     };
     // A running task needs a moment to set its trap and write its line.
     let until_log_is = async |expected: &str| {

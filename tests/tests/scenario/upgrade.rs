@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary};
+use nomadd_tests::agent::{PERSISTENT_STATE_CONFIG, binary_path};
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, process, wait_until};
 
@@ -53,7 +53,7 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
     }
     let registry = Registry::start().await;
     let image = registry.push("upgrade:1", "", &[]);
-    let service = |name: &str| jobs::service(name, 1, "", COUNTER_SCRIPT);
+    let service = |name: &str| jobs::service_hcl(name, 1, "", COUNTER_SCRIPT);
     let (mut tasks, mut guard) = (Vec::new(), TaskGuard(Vec::new()));
     for (name, job) in [
         ("plain", service("plain")),
@@ -70,7 +70,7 @@ async fn an_upgrade_from_the_previous_release_replaces_no_task() {
 
     assert!(agent.interrupt().is_some(), "the old agent exits by itself: {}", agent.log());
     agent.write_file("no-discovery.hcl", "discovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n");
-    agent.program = binary("nomadd");
+    agent.program = binary_path("nomadd");
     agent.restart().await;
     agent.wait_until_node_ready().await;
 

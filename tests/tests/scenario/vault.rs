@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use self::server::Vault;
 use super::containers::{run_job, task_events, until_allocation_status};
-use super::identity::support::{IDLE_SCRIPT, durable_config, job, read_task_file, template, until_event, until_file};
+use super::identity::support::{
+    IDLE_SCRIPT, job, read_task_file, restartable_agent_config, template, until_event, until_file,
+};
 
 const CHANGE_MODE_NOOP: &str = "change_mode = \"noop\"";
 
@@ -20,7 +22,7 @@ async fn start(flags: &[&str], token_ttl: &str) -> Option<(Vault, Agent)> {
     };
     let agent = Agent::start(
         &[],
-        &durable_config("template {\n vault_default_lease_duration = \"1s\"\n}", &vault.agent_config()),
+        &restartable_agent_config("template {\n vault_default_lease_duration = \"1s\"\n}", &vault.agent_config()),
     )
     .await;
     agent.wait_until_node_ready().await;

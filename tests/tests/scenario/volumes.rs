@@ -3,7 +3,7 @@
 use nomadd_tests::{Agent, wait_until};
 use serde_json::Value;
 
-use super::{isolated, jobs};
+use super::{exec_driver, jobs};
 
 /// An agent with two volumes below its directory, one of them read-only.
 async fn agent_with_volumes() -> (Agent, tempfile::TempDir) {
@@ -39,7 +39,7 @@ fn with_mounts(job: &str, data: &str, read_only: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn volume_data_persists_across_stop_and_run() {
     let (agent, _directory) = agent_with_volumes().await;
-    if isolated::skip_without_exec(&agent).await {
+    if exec_driver::skip_without_exec(&agent).await {
         return;
     }
     let node = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();
@@ -47,7 +47,7 @@ async fn volume_data_persists_across_stop_and_run() {
     assert_eq!(volumes["fixed"]["ReadOnly"], true, "{volumes}");
     let script = "cat /d/kept 2>/dev/null || echo nothing yet\ncat /f/given\ntouch /f/x 2>/dev/null || echo read-only\n\
         echo kept > /d/kept\nwhile :; do sleep 0.02; done";
-    let job = with_mounts(&isolated::to_exec_job(&jobs::service("writes", 1, VOLUMES, script), ""), "/d", "/f");
+    let job = with_mounts(&exec_driver::to_exec_job(&jobs::service_hcl("writes", 1, VOLUMES, script), ""), "/d", "/f");
     agent.write_file("writes.nomad.hcl", &job);
     for expected in ["nothing yet\ngiven\nread-only\n", "kept\ngiven\nread-only\n"] {
         agent.ctl(&["job", "run", "writes.nomad.hcl"]).await.expect_ok();
@@ -71,11 +71,11 @@ async fn volume_data_persists_across_stop_and_run() {
 #[tokio::test(flavor = "multi_thread")]
 async fn raw_exec_volume_mounts_are_visible_only_to_the_task() {
     let (agent, _directory) = agent_with_volumes().await;
-    if isolated::skip_without_exec(&agent).await {
+    if exec_driver::skip_without_exec(&agent).await {
         return;
     }
     let script = "cat f/given; touch f/x 2>/dev/null || echo read-only; echo raw > d/raw; cat d/raw; sleep 1000";
-    agent.write_file("raw.nomad.hcl", &with_mounts(&jobs::service("raw", 1, VOLUMES, script), "d", "f"));
+    agent.write_file("raw.nomad.hcl", &with_mounts(&jobs::service_hcl("raw", 1, VOLUMES, script), "d", "f"));
     agent.ctl(&["job", "run", "raw.nomad.hcl"]).await.expect_ok();
     let id = agent.allocations("raw").await[0]["ID"].as_str().unwrap().to_owned();
     wait_until("the task prints what it read and wrote", || async {
@@ -93,19 +93,22 @@ async fn raw_exec_volume_mounts_are_visible_only_to_the_task() {
 async fn unavailable_volumes_are_named() {
     let (agent, _directory) = agent_with_volumes().await;
     let missing_source = VOLUMES.replace("source = \"data\"", "source = \"elsewhere\"");
-    agent.write_file("none.nomad.hcl", &with_mounts(&jobs::service("none", 1, &missing_source, "exit 0"), "/d", "/f"));
+    agent.write_file(
+        "none.nomad.hcl",
+        &with_mounts(&jobs::service_hcl("none", 1, &missing_source, "exit 0"), "/d", "/f"),
+    );
     agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.expect_ok();
     wait_until("job why names the missing volume", || async {
         let explanation = agent.ctl(&["job", "why", "none"]).await;
         if explanation.stdout.contains("lack host volume \"elsewhere\"") { Ok(()) } else { Err(explanation) }
     })
     .await;
-    let unknown = with_mounts(&jobs::service("bad", 1, "", "exit 0"), "/d", "/f");
+    let unknown = with_mounts(&jobs::service_hcl("bad", 1, "", "exit 0"), "/d", "/f");
     agent.write_file("bad.nomad.hcl", &unknown);
     let refused = agent.ctl(&["job", "run", "bad.nomad.hcl"]).await.expect_code(1);
     assert!(refused.stderr.contains("references undefined volume d"), "{refused:?}");
     let csi = VOLUMES.replace("type = \"host\"\n  source = \"data\"", "type = \"csi\"\n  source = \"data\"");
-    agent.write_file("csi.nomad.hcl", &with_mounts(&jobs::service("csi", 1, &csi, "exit 0"), "/d", "/f"));
+    agent.write_file("csi.nomad.hcl", &with_mounts(&jobs::service_hcl("csi", 1, &csi, "exit 0"), "/d", "/f"));
     agent.ctl(&["job", "run", "-detach", "csi.nomad.hcl"]).await.expect_ok();
     wait_until("job why names the CSI volume", || async {
         let explanation = agent.ctl(&["job", "why", "csi"]).await;
@@ -122,9 +125,15 @@ async fn unavailable_volumes_are_named() {
 async fn reload_adds_and_removes_volumes_while_tasks_run() {
     let (agent, directory) = agent_with_volumes().await;
     let volume_block = |name: &str| format!("volume \"v\" {{\n  type = \"host\"\n  source = \"{name}\"\n}}\n");
-    agent.write_file("old.nomad.hcl", &jobs::service("old", 1, &volume_block("data"), "while :; do sleep 0.1; done"));
+    agent.write_file(
+        "old.nomad.hcl",
+        &jobs::service_hcl("old", 1, &volume_block("data"), "while :; do sleep 0.1; done"),
+    );
     agent.ctl(&["job", "run", "old.nomad.hcl"]).await.expect_ok();
-    agent.write_file("new.nomad.hcl", &jobs::service("new", 1, &volume_block("fresh"), "while :; do sleep 0.1; done"));
+    agent.write_file(
+        "new.nomad.hcl",
+        &jobs::service_hcl("new", 1, &volume_block("fresh"), "while :; do sleep 0.1; done"),
+    );
     agent.ctl(&["job", "run", "-detach", "new.nomad.hcl"]).await.expect_ok();
     wait_until("the other job waits for a volume", || async {
         let explanation = agent.ctl(&["job", "why", "new"]).await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_raft::{MembershipError, PeerHealth, Raft, ServerId};
-use nomadd_server::autopilot::{Action, GossipStatus, HealthHistory, RaftMember, ServerStatus, decide};
+use nomadd_server::autopilot::{Action, GossipStatus, HealthHistory, RaftMember, ServerStatus, decide_actions};
 use nomadd_server::operator::{self, PeerRef};
 use nomadd_server::{Caller, Server};
 
@@ -69,7 +69,7 @@ pub async fn run_autopilot(server: Server, net: Arc<Net>) {
             continue;
         }
         let (statuses, now) = (gossip.server_statuses(server.raft()), server.runtime().clock.monotonic_now());
-        let actions = decide(&statuses, &server.autopilot_settings(), &mut history, now);
+        let actions = decide_actions(&statuses, &server.autopilot_settings(), &mut history, now);
         for action in actions {
             let description = format!("{action:?}");
             let result = tokio::time::timeout(TIMEOUT, apply_action(server.raft(), action)).await;

@@ -109,7 +109,7 @@ async fn stop_job(workload: &Workload, id: &str, options: StopOptions) -> bool {
 }
 
 /// Stops the periodic job, so that the cluster can converge.
-pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
+pub async fn stop_periodic_job(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
         if stop_job(workload, PERIODIC_JOB, StopOptions::default()).await {
             return Ok(());
@@ -121,9 +121,9 @@ pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
 
 /// The index at which each launch was created.
 #[derive(Default)]
-pub struct Launches(BTreeMap<SharedStr, u64>);
+pub struct PeriodicLaunches(BTreeMap<SharedStr, u64>);
 
-impl Launches {
+impl PeriodicLaunches {
     /// Returns a violation for each launch that was seen before with a different create index.
     pub fn check(&mut self, state: &State) -> Vec<String> {
         let duplicates = state.children("default", PERIODIC_JOB).filter_map(|child| {

@@ -60,7 +60,7 @@ impl DirectoryChange {
 
 /// The disk of a host.
 #[derive(Debug)]
-pub struct Storage {
+pub struct HostDisk {
     inner: Mutex<Inner>,
     pub full: AtomicBool,
     pub sync_fails: AtomicBool,
@@ -69,7 +69,7 @@ pub struct Storage {
     random: Random,
 }
 
-impl Storage {
+impl HostDisk {
     pub fn new(random: Random, mutant: Option<Mutant>) -> Arc<Self> {
         Arc::new(Self {
             inner: Mutex::default(),
@@ -127,7 +127,7 @@ impl Storage {
         *self.inner.lock().unwrap() = image.0.clone();
     }
     /// Deletes all files except those with these names.
-    pub fn wipe(&self, except: &[&str]) {
+    pub fn delete_all_except(&self, except: &[&str]) {
         let mut inner = self.inner.lock().unwrap();
         let is_retained = |path: &PathBuf| except.iter().any(|name| path.ends_with(name));
         inner.names.retain(|path, _| is_retained(path));
@@ -153,7 +153,7 @@ fn write_into(buf: &mut Vec<u8>, offset: usize, data: &[u8]) {
 /// The disk as one incarnation of a server sees it.
 #[derive(Debug)]
 pub struct DiskView {
-    storage: Arc<Storage>,
+    storage: Arc<HostDisk>,
     incarnation: u64,
 }
 

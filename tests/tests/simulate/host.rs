@@ -13,7 +13,7 @@ use nomadd_runtime::{Clock, Runtime, TaskKind};
 use nomadd_server::{RpcService, Server};
 
 use super::autopilot;
-use super::disk::{DiskImage, SimDisk, Storage};
+use super::disk::{DiskImage, HostDisk, SimDisk};
 use super::mutant::Mutant;
 use super::net::{HostDialer, Incarnation, Net};
 use super::random::Random;
@@ -27,14 +27,14 @@ pub struct RunningServer {
     pub incarnation: Incarnation,
     pub raft: Raft,
     pub server: Server,
-    leader_loops: nomadd_runtime::Tasks,
+    server_tasks: nomadd_runtime::Tasks,
 }
 
 /// A simulated machine that runs one server.
 pub struct Host {
     pub number: usize,
     pub address: String,
-    pub storage: Arc<Storage>,
+    pub storage: Arc<HostDisk>,
     pub running: Option<RunningServer>,
     pub start_count: u64,
     /// The offset of its wall clock.
@@ -49,7 +49,7 @@ pub struct Host {
 
 impl Host {
     pub fn new(number: usize, net: &Arc<Net>, random: Random) -> Self {
-        let storage = Storage::new(random.clone(), net.mutant);
+        let storage = HostDisk::new(random.clone(), net.mutant);
         let skew_ms = Arc::new(AtomicI64::new(random.below(1000) as i64 - 500));
         let keystore_dir = tempfile::tempdir().unwrap();
         let (address, net) = (format!("s{number}:4647"), Arc::clone(net));
@@ -146,11 +146,11 @@ impl Host {
         config.broker.delivery_limit = 20;
         // The first leader's setting applies to all: with 1 s most absent servers are removed, with 5 s few are.
         config.autopilot.server_stabilization_time = SignedDuration::from_secs(*self.random.pick(&[1, 5]));
-        let leader_loops = runtime.tasks.child();
-        let runtime = Runtime { tasks: leader_loops.clone(), ..runtime };
+        let server_tasks = runtime.tasks.child();
+        let runtime = Runtime { tasks: server_tasks.clone(), ..runtime };
         let server = Server::start(config, raft.clone(), runtime).map_err(|error| error.to_string())?;
         if self.net.extra_faults.membership_changes {
-            leader_loops.spawn(TaskKind::LeaderLoop, autopilot::run_autopilot(server.clone(), Arc::clone(&self.net)));
+            server_tasks.spawn(TaskKind::LeaderLoop, autopilot::run_autopilot(server.clone(), Arc::clone(&self.net)));
         }
         let (net, mut leadership) = (Arc::clone(&self.net), raft.leadership());
         tokio::spawn(async move {
@@ -161,7 +161,7 @@ impl Host {
         });
         self.net.listen(&self.address, Arc::new(RpcService::new(server.clone())), &incarnation);
         self.net.announced_servers.lock().unwrap().insert(self.raft_server().name, (raft.id(), self.raft_server()));
-        self.running = Some(RunningServer { incarnation, raft, server, leader_loops });
+        self.running = Some(RunningServer { incarnation, raft, server, server_tasks });
         Ok(())
     }
 
@@ -171,10 +171,10 @@ impl Host {
         running.incarnation.end();
         self.net.close(&self.address);
         self.storage.crash();
-        running.leader_loops.cancel();
+        running.server_tasks.cancel();
         let armed = self.net.mutant_armed.load(Ordering::SeqCst);
         match self.net.mutant.filter(|_| armed) {
-            Some(Mutant::ReusedId) => self.storage.wipe(&["version.json"]),
+            Some(Mutant::ReusedId) => self.storage.delete_all_except(&["version.json"]),
             Some(Mutant::OldCopy) => {
                 let is_old = |taken_at: &tokio::time::Instant| taken_at.elapsed() > Duration::from_secs(2);
                 if let Some((_, image)) = self.disk_images.iter().rev().find(|(taken_at, _)| is_old(taken_at)) {
@@ -189,14 +189,14 @@ impl Host {
     /// Deletes the Raft log, but keeps the server's ID (`version.json`) and the marker that it had a log (`member`).
     /// The server must then refuse to take part in Raft.
     pub fn lose_log(&mut self) {
-        self.storage.wipe(&["version.json", "member"]);
+        self.storage.delete_all_except(&["version.json", "member"]);
         self.disk_images.clear();
         self.log_lost = true;
     }
 
     /// Replaces the disk, so that the server restarts with a new ID and the same name.
     pub fn replace_disk(&mut self) {
-        self.storage.wipe(&[]);
+        self.storage.delete_all_except(&[]);
         self.disk_images.clear();
         self.keystore_dir = tempfile::tempdir().unwrap();
         self.log_lost = false;

@@ -10,7 +10,7 @@ use nomadd_model::{AllocationId, ClientStatus, DesiredStatus};
 use nomadd_raft::ServerId;
 use nomadd_state::State;
 
-use super::child_jobs::{self, Launches};
+use super::child_jobs::{self, PeriodicLaunches};
 use super::host::Host;
 use super::nemesis::ExtraFaults;
 use super::node::{FakeNode, MEMORY_MB};
@@ -32,7 +32,7 @@ pub struct Invariants {
     /// The sequence number of the client's latest report on each allocation.
     latest_report_numbers: BTreeMap<AllocationId, u64>,
     reports_checked_at_index: u64,
-    pub periodic_launches: Launches,
+    pub periodic_launches: PeriodicLaunches,
     checked_states: u64,
     pub states_compared: u64,
     pub violations: Vec<String>,
@@ -119,7 +119,7 @@ impl Invariants {
             let is_replaceable =
                 alloc.client_status == ClientStatus::Unknown || alloc.desired_transition.migrate == Some(true);
             // A canary shares its name with an allocation of another version.
-            let version = (alloc.job_id == rollout::JOB).then_some(alloc.job_version);
+            let version = (alloc.job_id == rollout::JOB_ID).then_some(alloc.job_version);
             if !is_replaceable && !names.insert((alloc.name.clone(), version)) {
                 self.violations.push(format!("at index {index} {} is desired to run twice", alloc.name));
             }
@@ -207,7 +207,7 @@ impl Invariants {
         unmet.extend(child_jobs::unmet_conditions(&state, workload));
         unmet.extend(rollout::unmet_conditions(&state));
         for node in nodes {
-            let (reported, unsent) = node.report_status();
+            let (reported, unsent) = node.reports_and_backlog();
             if unsent > 0 {
                 unmet.push(format!("{} has {unsent} unsent reports", node.address));
             }

@@ -75,7 +75,7 @@ impl Nemesis {
         }
     }
 
-    fn log(&self, line: String) {
+    fn trace(&self, line: String) {
         self.net.trace.log(line);
     }
     fn schedule_recovery(&mut self, min_ms: u64, max_ms: u64, recovery: Recovery) {
@@ -87,7 +87,7 @@ impl Nemesis {
         if hosts[index].running.is_none() {
             return;
         }
-        self.log(format!("s{index} crashes"));
+        self.trace(format!("s{index} crashes"));
         hosts[index].crash();
         self.schedule_recovery(min_ms, max_ms, Recovery::Restart(index));
     }
@@ -101,7 +101,7 @@ impl Nemesis {
         if let Err(error) = hosts[index].start().await {
             return Err(vec![format!("s{index} does not start again: {error}")]);
         }
-        self.log(format!("s{index} is up"));
+        self.trace(format!("s{index} is up"));
         let exclusion_reason = hosts[index].running.as_ref().and_then(|running| running.raft.exclusion_reason());
         if hosts[index].log_lost && exclusion_reason.is_none() {
             return Err(vec![format!("s{index} has lost its log and still participates")]);
@@ -111,7 +111,7 @@ impl Nemesis {
 
     /// Empties the data directory of a server that lost its Raft log.
     async fn replace_disk(&mut self, hosts: &mut [Host], index: usize) -> StepResult {
-        self.log(format!("the operator gives s{index} an empty directory"));
+        self.trace(format!("the operator gives s{index} an empty directory"));
         hosts[index].crash();
         hosts[index].replace_disk();
         self.restart(hosts, index).await
@@ -138,17 +138,17 @@ impl Nemesis {
                 Recovery::ReplaceDisk(target) => self.replace_disk(hosts, target).await?,
                 Recovery::ChangeAddress(target) => {
                     hosts[target].change_address();
-                    self.log(format!("s{target} has moved to {}", hosts[target].address));
+                    self.trace(format!("s{target} has moved to {}", hosts[target].address));
                     self.restart(hosts, target).await?;
                 }
                 Recovery::RepairDisk(target) => {
-                    self.log(format!("the disk of s{target} has recovered"));
+                    self.trace(format!("the disk of s{target} has recovered"));
                     hosts[target].storage.full.store(false, Ordering::SeqCst);
                     hosts[target].storage.sync_fails.store(false, Ordering::SeqCst);
                 }
                 Recovery::Reconnect => {
-                    self.log("the network is healed".to_owned());
-                    self.net.reconnect();
+                    self.trace("the network is healed".to_owned());
+                    self.net.clear_faults();
                 }
             }
         }
@@ -168,7 +168,7 @@ impl Nemesis {
 
     /// Isolates a server until a vote for another one is granted.
     fn force_election(&mut self, hosts: &[Host], target: usize) {
-        self.log(format!("s{target} is isolated until another server gets a vote"));
+        self.trace(format!("s{target} is isolated until another server gets a vote"));
         self.isolate(hosts, target);
         *self.net.last_vote.lock().unwrap() = None;
         self.crash_next_voter = true;
@@ -180,8 +180,8 @@ impl Nemesis {
     fn crash_voter(&mut self, hosts: &mut [Host], voter: &str, candidate: &str) {
         let index_of = |address: &str| hosts.iter().position(|host| host.address == address);
         let (Some(voter), Some(candidate)) = (index_of(voter), index_of(candidate)) else { return };
-        self.log(format!("s{voter} has voted for s{candidate}, which is cut off"));
-        self.net.reconnect();
+        self.trace(format!("s{voter} has voted for s{candidate}, which is cut off"));
+        self.net.clear_faults();
         self.isolate(hosts, candidate);
         self.crash(hosts, voter, 10, 60);
         self.schedule_recovery(1500, 3000, Recovery::Reconnect);
@@ -215,13 +215,13 @@ impl Nemesis {
         }
         match self.random.below(15) {
             0 | 1 => {
-                self.log(format!("s{target} is cut off"));
+                self.trace(format!("s{target} is cut off"));
                 self.isolate(hosts, target);
                 self.schedule_recovery(200, 2500, Recovery::Reconnect);
             }
             2 => {
                 let side: Vec<bool> = hosts.iter().map(|_| self.random.chance_per_thousand(500)).collect();
-                self.log(format!("the network is split: {side:?}"));
+                self.trace(format!("the network is split: {side:?}"));
                 for a in 0..hosts.len() {
                     for b in (0..hosts.len()).filter(|b| side[a] != side[*b]) {
                         self.net.cut_link(&hosts[a].address, &hosts[b].address);
@@ -231,10 +231,10 @@ impl Nemesis {
             }
             3 | 4 => {
                 let other = self.random.below(hosts.len() as u64) as usize;
-                self.log(format!("messages from s{target} to s{other} are dropped"));
+                self.trace(format!("messages from s{target} to s{other} are dropped"));
                 self.net.cut_link(&hosts[target].address, &hosts[other].address);
                 if self.random.chance_per_thousand(500) {
-                    self.log(format!("all messages from s{target} are dropped"));
+                    self.trace(format!("all messages from s{target} are dropped"));
                     for host in hosts.iter() {
                         self.net.cut_link(&hosts[target].address, &host.address);
                     }
@@ -243,7 +243,7 @@ impl Nemesis {
             }
             5 | 6 => self.crash(hosts, target, 10, 1500),
             7 => {
-                self.log("all servers lose power".to_owned());
+                self.trace("all servers lose power".to_owned());
                 for index in 0..hosts.len() {
                     self.crash(hosts, index, 10, 400);
                 }
@@ -255,23 +255,23 @@ impl Nemesis {
                 self.crash(hosts, other, 10, 200);
             }
             9 => {
-                self.log(format!("the disk of s{target} fails to sync"));
+                self.trace(format!("the disk of s{target} fails to sync"));
                 hosts[target].storage.sync_fails.store(true, Ordering::SeqCst);
                 self.schedule_recovery(50, 1500, Recovery::RepairDisk(target));
             }
             10 => {
-                self.log(format!("the disk of s{target} is full"));
+                self.trace(format!("the disk of s{target} is full"));
                 hosts[target].storage.full.store(true, Ordering::SeqCst);
                 self.schedule_recovery(50, 1500, Recovery::RepairDisk(target));
             }
             11 => {
                 // A slow disk is modelled as a slow server.
-                self.log(format!("s{target} is slow"));
+                self.trace(format!("s{target} is slow"));
                 self.net.slow_down(&hosts[target].address);
                 self.schedule_recovery(200, 2000, Recovery::Reconnect);
             }
             12 => {
-                self.log("messages are delayed, lost and duplicated".to_owned());
+                self.trace("messages are delayed, lost and duplicated".to_owned());
                 self.net.max_delay_ms.store(self.random.below(400), Ordering::SeqCst);
                 self.net.loss_rate.store(self.random.below(150), Ordering::SeqCst);
                 self.net.duplicate_rate.store(self.random.below(200), Ordering::SeqCst);
@@ -279,7 +279,7 @@ impl Nemesis {
             }
             13 => {
                 let node = self.random.pick(&self.node_addresses).clone();
-                self.log(format!("node {node} is cut off"));
+                self.trace(format!("node {node} is cut off"));
                 for host in hosts.iter() {
                     self.net.cut_link(&node, &host.address);
                     self.net.cut_link(&host.address, &node);
@@ -294,7 +294,7 @@ impl Nemesis {
     fn skew_clock(&self, host: &Host) {
         let max_ms = [1000, 20_000, 3 * HOUR_MS, 50 * HOUR_MS][self.random.below(4) as usize];
         let skew = self.random.below(2 * max_ms) as i64 - max_ms as i64;
-        self.log(format!("the clock of s{} is off by {:.1} s", host.number, skew as f64 / 1e3));
+        self.trace(format!("the clock of s{} is off by {:.1} s", host.number, skew as f64 / 1e3));
         host.skew_ms.store(skew, Ordering::SeqCst);
     }
 
@@ -314,7 +314,7 @@ impl Nemesis {
         match self.random.below(6) {
             0 => {
                 if let Some(unused_host) = hosts.iter().position(|host| host.start_count == 0) {
-                    self.log(format!("s{unused_host} joins as a new server"));
+                    self.trace(format!("s{unused_host} joins as a new server"));
                     self.schedule_recovery(0, 100, Recovery::Restart(unused_host));
                 }
             }
@@ -322,17 +322,17 @@ impl Nemesis {
             _ if hosts[target].running.is_none() || !Self::all_are_voters(hosts) => {}
             2 => {
                 self.crash(hosts, target, 10, 3000);
-                self.log(format!("s{target} gets a new disk"));
+                self.trace(format!("s{target} gets a new disk"));
                 hosts[target].replace_disk();
             }
             3 => {
                 self.crash(hosts, target, 10, 500);
-                self.log(format!("the log of s{target} is lost"));
+                self.trace(format!("the log of s{target} is lost"));
                 hosts[target].lose_log();
                 self.schedule_recovery(700, 3000, Recovery::ReplaceDisk(target));
             }
             4 => {
-                self.log(format!("s{target} stops to change its address"));
+                self.trace(format!("s{target} stops to change its address"));
                 hosts[target].crash();
                 self.recoveries
                     .retain(|(_, recovery)| !matches!(recovery, Recovery::Restart(index) if *index == target));
@@ -348,7 +348,7 @@ impl Nemesis {
 
     /// Ends all faults.
     pub async fn heal(&mut self, hosts: &mut [Host]) -> StepResult {
-        self.net.reconnect();
+        self.net.clear_faults();
         self.recoveries.clear();
         for index in 0..hosts.len() {
             hosts[index].storage.full.store(false, Ordering::SeqCst);

@@ -16,8 +16,8 @@ use nomadd_model::{EvaluationId, SharedStr};
 use nomadd_raft::{Peers, Server, ServerId};
 use nomadd_rpc::{
     Connection, Dial, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse, Method,
-    NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, Peer, RpcError, Service, Tunnel, TunnelHello, Updates,
-    decode, encode,
+    NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, Peer, RpcError, Service, Tunnel, TunnelHello,
+    UpdateStream, decode, encode,
 };
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -72,7 +72,7 @@ pub struct Net {
     deliveries: Mutex<BTreeMap<EvaluationId, Delivery>>,
     /// The newest token of each term.
     newest_tokens: Mutex<BTreeMap<u64, u64>>,
-    replay_cache: Mutex<BTreeMap<String, Vec<u8>>>,
+    mutant_replay_cache: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The ID and address that each server last announced, by name.
     pub announced_servers: Mutex<BTreeMap<String, (ServerId, Server)>>,
     pub violations: Mutex<Vec<String>>,
@@ -105,7 +105,7 @@ impl Net {
             slow_hosts: Mutex::default(),
             deliveries: Mutex::default(),
             newest_tokens: Mutex::default(),
-            replay_cache: Mutex::default(),
+            mutant_replay_cache: Mutex::default(),
             announced_servers: Mutex::default(),
             violations: Mutex::default(),
             loss_rate: AtomicU64::new(0),
@@ -131,7 +131,7 @@ impl Net {
     pub fn cut_link(&self, from: &str, to: &str) {
         self.cut_links.lock().unwrap().insert((from.to_owned(), to.to_owned()));
     }
-    pub fn reconnect(&self) {
+    pub fn clear_faults(&self) {
         self.cut_links.lock().unwrap().clear();
         self.slow_hosts.lock().unwrap().clear();
         self.loss_rate.store(0, Ordering::SeqCst);
@@ -253,7 +253,7 @@ pub struct Link {
 
 impl Link {
     /// Subscribes directly on this link.
-    pub async fn subscribe_to(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
+    pub async fn subscribe_to(&self, method: Method, request: Vec<u8>) -> Result<UpdateStream, RpcError> {
         Connection::subscribe(self, method, request).await
     }
 }
@@ -334,7 +334,7 @@ impl Link {
         if let Ok(response) = &response {
             net.observe_response(method, &request, response);
             if method == Method::NodeUpdateAllocations && net.is_mutant_active(Mutant::ReorderedStatus) {
-                let previous = net.replay_cache.lock().unwrap().insert(from.clone(), request.clone());
+                let previous = net.mutant_replay_cache.lock().unwrap().insert(from.clone(), request.clone());
                 if let Some(previous) = previous
                     .filter(|previous| updates_overlap(previous, &request) && net.random.chance_per_thousand(300))
                 {
@@ -391,7 +391,7 @@ impl Connection for Link {
             Err(response) => return Ok(response),
         };
         if net.is_mutant_active(Mutant::DuplicateEvaluation) && method == Method::EvaluationDequeue {
-            let cached = net.replay_cache.lock().unwrap().remove(&self.to);
+            let cached = net.mutant_replay_cache.lock().unwrap().remove(&self.to);
             if let Some(cached) = cached {
                 net.observe_response(method, &request, &cached);
                 return Ok(cached);
@@ -422,7 +422,7 @@ impl Connection for Link {
         net.trace.hash_bytes(format!("{}<{} {method:?} {}", self.from, self.to, size(&response)).as_bytes());
         match method {
             Method::EvaluationDequeue if net.is_mutant_active(Mutant::DuplicateEvaluation) && response.len() > 40 => {
-                net.replay_cache.lock().unwrap().insert(self.to.clone(), response.clone());
+                net.mutant_replay_cache.lock().unwrap().insert(self.to.clone(), response.clone());
             }
             Method::RaftVote if net.last_vote.lock().unwrap().is_none() => {
                 *net.last_vote.lock().unwrap() = Some((self.to.clone(), self.from.clone()));
@@ -432,7 +432,7 @@ impl Connection for Link {
         Ok(response)
     }
 
-    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
+    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<UpdateStream, RpcError> {
         if !self.incarnation.is_alive() || !self.deliver(&self.from, &self.to).await {
             return Err(self.time_out().await);
         }
@@ -464,7 +464,7 @@ impl Connection for Link {
                 }
             }
         });
-        Ok(Updates::new(receiver))
+        Ok(UpdateStream::new(receiver))
     }
 
     async fn tunnel(&self, _: TunnelHello) -> Result<Tunnel, RpcError> {

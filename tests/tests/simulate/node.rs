@@ -52,7 +52,7 @@ struct Inner {
     fails_allocations: bool,
     batches_sent: u64,
     /// The sequence number of the last attempt to send a batch of reports.
-    batch_number: u64,
+    last_sequence: u64,
 }
 
 pub fn node_spec(number: u8) -> Node {
@@ -109,7 +109,7 @@ impl FakeNode {
         self.inner.lock().unwrap().fails_allocations = failing;
     }
     /// The latest report on each allocation, and the number of unacknowledged reports.
-    pub fn report_status(&self) -> (Reports, usize) {
+    pub fn reports_and_backlog(&self) -> (Reports, usize) {
         let inner = self.inner.lock().unwrap();
         (inner.latest_reports.clone(), inner.queue.len())
     }
@@ -195,7 +195,7 @@ impl FakeNode {
                 let mut inner = self.inner.lock().unwrap();
                 let previous = inner.deployments.insert(alloc.id, alloc.deployment_id);
                 let joined_deployment =
-                    alloc.job_id == rollout::JOB && previous.is_some_and(|previous| previous != alloc.deployment_id);
+                    alloc.job_id == rollout::JOB_ID && previous.is_some_and(|previous| previous != alloc.deployment_id);
                 inner.known_allocations.insert(alloc.id, KnownAllocation::new(&alloc, alloc.client_status));
                 (inner.latest_reports.get(&alloc.id).map(|(_, status)| *status), joined_deployment)
             };
@@ -273,8 +273,8 @@ impl FakeNode {
             loop {
                 request.sequence = {
                     let mut inner = self.inner.lock().unwrap();
-                    inner.batch_number += 1;
-                    inner.batch_number
+                    inner.last_sequence += 1;
+                    inner.last_sequence
                 };
                 let server = self.pick_server();
                 match self.call_server::<_, NodeAllocationUpdateResponse>(&server, method, &request).await {

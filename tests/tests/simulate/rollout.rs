@@ -23,13 +23,13 @@ use serde_json::{Value, json};
 use super::random::Random;
 use super::workload::Workload;
 
-pub const JOB: &str = "roll";
+pub const JOB_ID: &str = "roll";
 const COUNT: usize = 3;
 const MAX_PARALLEL: usize = 1;
 
 fn job(version_marker: u64, auto_promote: bool) -> Value {
     json!({
-        "ID": JOB, "Type": "service", "Meta": { "mark": version_marker.to_string() },
+        "ID": JOB_ID, "Type": "service", "Meta": { "mark": version_marker.to_string() },
         "TaskGroups": [{
             "Name": "g", "Count": COUNT,
             "Update": { "MaxParallel": MAX_PARALLEL, "Canary": 1, "AutoRevert": true, "AutoPromote": auto_promote },
@@ -45,8 +45,8 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
     while !workload.is_stopped() {
         tokio::time::sleep(random.duration_between_ms(100, 500)).await;
         let Some(state) = workload.leader_state() else { continue };
-        let active = state.latest_deployment("default", JOB).filter(|found| found.status.is_active());
-        let version = state.job("default", JOB).map_or(0, |job| job.version);
+        let active = state.latest_deployment("default", JOB_ID).filter(|found| found.status.is_active());
+        let version = state.job("default", JOB_ID).map_or(0, |job| job.version);
         let (counter, succeeded) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
             (Some((id, DeploymentStatus::Paused)), 0..=6) => {
                 ("resumptions", set_paused(&workload, id, PauseAction::Resume).await)
@@ -65,7 +65,7 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
             ),
             (_, 8) if version > 0 => {
                 let request =
-                    JobRevertRequest { job_id: JOB.into(), job_version: version - 1, ..JobRevertRequest::default() };
+                    JobRevertRequest { job_id: JOB_ID.into(), job_version: version - 1, ..JobRevertRequest::default() };
                 (
                     "reverts",
                     workload.call_leader(async |server| jobs::revert(&server, caller, request).await).await.is_some(),
@@ -78,7 +78,7 @@ pub async fn run_operator(workload: Arc<Workload>, random: Random) {
         };
         if succeeded {
             workload.increment_counter(counter);
-            workload.trace.log(format!("the operator of {JOB} made a change ({counter}) at version {version}"));
+            workload.trace.log(format!("the operator of {JOB_ID} made a change ({counter}) at version {version}"));
         }
     }
 }
@@ -91,14 +91,14 @@ async fn set_paused(workload: &Workload, id: DeploymentId, action: PauseAction) 
 }
 
 /// Registers a final version, which must roll out without intervention.
-pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
+pub async fn register_final_version(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
         if workload.mutant.is_some() || workload.register_job(job(u64::MAX, true)).await {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    Err(vec![format!("{JOB} cannot be registered after healing")])
+    Err(vec![format!("{JOB_ID} cannot be registered after healing")])
 }
 
 /// The violations of the rollout invariants in a state.
@@ -108,7 +108,7 @@ pub fn check(state: &State) -> Vec<String> {
         previous.filter(|previous| previous.desired_description == reason::UPDATING)
     };
     let (mut violations, mut unavailable) = (Vec::new(), Vec::new());
-    for alloc in state.allocations_by_job("default", JOB).map(AsRef::as_ref).filter(|alloc| !is_terminal(alloc)) {
+    for alloc in state.allocations_by_job("default", JOB_ID).map(AsRef::as_ref).filter(|alloc| !is_terminal(alloc)) {
         let group_state = state.deployment(alloc.deployment_id).and_then(|found| found.task_groups.get("g"));
         if updated_predecessor(&alloc).is_some()
             && group_state.is_some_and(|group_state| group_state.desired_canaries > 0 && !group_state.promoted)
@@ -133,9 +133,9 @@ pub fn check(state: &State) -> Vec<String> {
 
 /// The conditions not yet met after healing: the last version is rolled out, and no canary or old allocation is left.
 pub fn unmet_conditions(state: &State) -> Vec<String> {
-    let Some(job) = state.job("default", JOB) else { return Vec::new() };
-    let deployment = state.latest_deployment("default", JOB);
-    let live: Vec<_> = state.allocations_by_job("default", JOB).filter(|alloc| !is_terminal(alloc)).collect();
+    let Some(job) = state.job("default", JOB_ID) else { return Vec::new() };
+    let deployment = state.latest_deployment("default", JOB_ID);
+    let live: Vec<_> = state.allocations_by_job("default", JOB_ID).filter(|alloc| !is_terminal(alloc)).collect();
     let up_to_date = live.iter().filter(|alloc| {
         alloc.belongs_to_job_version(job) && alloc.client_status == ClientStatus::Running && !is_canary(alloc)
     });
@@ -151,5 +151,8 @@ pub fn unmet_conditions(state: &State) -> Vec<String> {
             alloc.name, alloc.client_status, alloc.job_version, alloc.deployment_status
         )
     });
-    [format!("{JOB} is not rolled out at version {}: {deployment:?}", job.version)].into_iter().chain(lines).collect()
+    [format!("{JOB_ID} is not rolled out at version {}: {deployment:?}", job.version)]
+        .into_iter()
+        .chain(lines)
+        .collect()
 }

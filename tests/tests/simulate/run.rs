@@ -88,7 +88,7 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         running_servers: Mutex::default(),
         history: Mutex::default(),
         acknowledged_namespaces: Mutex::default(),
-        markers: Mutex::default(),
+        markers_by_modify_index: Mutex::default(),
         child_jobs_by_token: Mutex::default(),
         violations: Mutex::default(),
         stop: false.into(),
@@ -145,8 +145,8 @@ async fn run_cluster(seed: u64, mutant: Option<Mutant>) -> Outcome {
         if !workload::stop_filler_job(&workload).await {
             return Err(vec!["a job cannot be stopped after healing".to_owned()]);
         }
-        child_jobs::finish(&workload).await?;
-        rollout::finish(&workload).await?;
+        child_jobs::stop_periodic_job(&workload).await?;
+        rollout::register_final_version(&workload).await?;
         if extra_faults.clock_jumps {
             workload::reregister_jobs(&workload).await;
         }

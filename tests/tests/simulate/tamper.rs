@@ -108,10 +108,10 @@ pub fn has_entries(append: &[u8]) -> bool {
 
 /// Returns an append request with some of its commands changed.
 pub fn alter_append(request: &[u8], mutant: Mutant, fake_timestamp: i64, should_mutate: impl Fn() -> bool) -> Vec<u8> {
-    tamper_entries(request, mutant, fake_timestamp, should_mutate).unwrap_or_else(|| request.to_vec())
+    alter_entries(request, mutant, fake_timestamp, should_mutate).unwrap_or_else(|| request.to_vec())
 }
 
-fn tamper_entries(
+fn alter_entries(
     request: &[u8],
     mutant: Mutant,
     fake_timestamp: i64,

@@ -32,7 +32,7 @@ pub struct Workload {
     /// Namespaces whose write was acknowledged.
     pub acknowledged_namespaces: Mutex<Vec<String>>,
     /// The marker of the write that produced each modify index of each job.
-    pub markers: Mutex<BTreeMap<(String, u64), u64>>,
+    pub markers_by_modify_index: Mutex<BTreeMap<(String, u64), u64>>,
     /// The child job that was acknowledged for each idempotency token.
     pub child_jobs_by_token: Mutex<BTreeMap<String, String>>,
     pub violations: Mutex<Vec<String>>,
@@ -126,7 +126,7 @@ impl Workload {
         if index == 0 {
             return;
         }
-        let previous = self.markers.lock().unwrap().insert((job.to_owned(), index), marker);
+        let previous = self.markers_by_modify_index.lock().unwrap().insert((job.to_owned(), index), marker);
         if previous.is_some_and(|previous| previous != marker) {
             self.violations
                 .lock()
@@ -144,7 +144,7 @@ impl Workload {
             _ => false,
         };
         if !stale {
-            match tokio::time::timeout(REQUEST_TIMEOUT, source.server.catch_up()).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, source.server.wait_for_read_index()).await {
                 Ok(Ok(())) if source.incarnation.is_alive() => {}
                 _ => return None,
             }
@@ -385,7 +385,7 @@ fn build_plan(
         ..Evaluation::default()
     };
     let outcome = process(state, &evaluation, &Context { now, seed: workload.random.next_u64() });
-    let follow_ups = outcome.created.into_iter().filter(|created| created.wait_until.0 != 0).collect();
+    let follow_ups = outcome.created_evaluations.into_iter().filter(|created| created.wait_until.0 != 0).collect();
     Some((outcome.plan?, follow_ups))
 }
 

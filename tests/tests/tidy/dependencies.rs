@@ -76,7 +76,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Utility crates that any crate may use, subject to the rule for `PURE_CRATES`.
-const SHARED_HELPERS: &[&str] = &["text", "fs", "http1"];
+const UTILITY_CRATES: &[&str] = &["text", "fs", "http1"];
 
 /// Crates without tokio, clock, randomness, files or sockets. They may not depend on the crates of the next list.
 const PURE_CRATES: &[&str] = &[
@@ -136,7 +136,7 @@ fn crates_use_only_their_allowed_dependencies() {
             crates.get(&format!("nomadd-{member}")).unwrap_or_else(|| panic!("there is no crate {member}"));
         for dependency in used_crates.iter().filter_map(|name| name.strip_prefix("nomadd-")) {
             assert!(
-                allowed.contains(&dependency) || SHARED_HELPERS.contains(&dependency),
+                allowed.contains(&dependency) || UTILITY_CRATES.contains(&dependency),
                 "{member} must not use {dependency}"
             );
         }

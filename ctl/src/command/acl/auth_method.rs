@@ -9,7 +9,7 @@ use super::resource::{AclResource, EditArgs};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::input;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 
 const RESOURCE: AclResource = AclResource {
@@ -42,10 +42,10 @@ pub enum Command {
         /// The method's name
         name: String,
         #[command(flatten)]
-        output: Output,
+        output: OutputFlags,
     },
     /// List auth methods
-    List(Output),
+    List(OutputFlags),
     /// Change an auth method
     Update {
         /// The method's name

@@ -5,7 +5,7 @@ use nomadd_model::AclBindingRule;
 use super::resource::{AclResource, EditArgs};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
@@ -36,10 +36,10 @@ pub enum Command {
         /// The rule's ID
         id: String,
         #[command(flatten)]
-        output: Output,
+        output: OutputFlags,
     },
     /// List binding rules
-    List(Output),
+    List(OutputFlags),
     /// Change a binding rule
     Update {
         /// The rule's ID

@@ -8,7 +8,7 @@ use super::resource::AclResource;
 use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::specfile;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::{or_none, printable_lines};
@@ -37,13 +37,13 @@ pub enum Command {
         /// The policy's name
         name: String,
         #[command(flatten)]
-        output: Output,
+        output: OutputFlags,
     },
     /// List policies
-    List(Output),
+    List(OutputFlags),
     /// List the policies of your own token or workload identity
     #[command(name = "self")]
-    SelfPolicies(Output),
+    SelfPolicies(OutputFlags),
 }
 
 /// Arguments of `acl policy apply`.

@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 
 /// The flags of `create` and `update`: the object's fields and the output format.
@@ -16,7 +16,7 @@ pub struct EditArgs<F: clap::Args> {
     #[command(flatten)]
     pub fields: F,
     #[command(flatten)]
-    pub output: Output,
+    pub output: OutputFlags,
 }
 
 /// A kind of ACL object, with its routes and the wording of Nomad's messages.
@@ -87,7 +87,7 @@ impl AclResource {
     /// Lists objects. `-json` prints the response unchanged, since list entries have fewer fields than the objects.
     pub async fn list<T: DeserializeOwned>(
         self,
-        output: &Output,
+        output: &OutputFlags,
         context: &Context,
         format_table: impl FnOnce(&[T]) -> Table,
     ) -> CommandResult {
@@ -95,9 +95,9 @@ impl AclResource {
             (Request::get(format!("/v1/acl/{}", self.list_route)), format!("listing {}", self.plural));
         let objects: Option<Vec<serde_json::Value>> = requests::call(context, request, &action).await?;
         let objects = objects.unwrap_or_default();
-        if !output.print(&objects)? {
+        if !output.print_if_formatted(&objects)? {
             let objects: Vec<T> = serde_json::from_value(objects.into())
-                .map_err(|error| Failure::request(&action, &ApiError::Decode(error)))?;
+                .map_err(|error| Failure::from_api_error(&action, &ApiError::Decode(error)))?;
             println!(
                 "{}",
                 if objects.is_empty() { self.empty_list_message.to_owned() } else { format_table(&objects).render() }

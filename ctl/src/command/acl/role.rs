@@ -5,7 +5,7 @@ use nomadd_model::{AclPolicyLink, AclRole};
 use super::resource::{AclResource, EditArgs};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::or_none;
 
@@ -39,10 +39,10 @@ pub enum Command {
         #[arg(long)]
         by_name: bool,
         #[command(flatten)]
-        output: Output,
+        output: OutputFlags,
     },
     /// List roles
-    List(Output),
+    List(OutputFlags),
     /// Update a role; policies are added to the existing ones
     Update {
         /// The role's ID

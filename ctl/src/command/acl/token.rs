@@ -7,7 +7,7 @@ use super::resource::{AclResource, EditArgs};
 use crate::command::job::requests;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::{input, text};
 
@@ -35,13 +35,13 @@ pub enum Command {
         /// The token's accessor ID
         accessor: String,
         #[command(flatten)]
-        output: Output,
+        output: OutputFlags,
     },
     /// List tokens
-    List(Output),
+    List(OutputFlags),
     /// Show your own token
     #[command(name = "self")]
-    SelfToken(Output),
+    SelfToken(OutputFlags),
     /// Change the name, type, policies or roles of a token
     Update {
         /// The token's accessor ID
@@ -89,7 +89,7 @@ pub struct Create {
     #[arg(value_name = "FILE", requires = "accessor")]
     secret_file: Option<String>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Arguments of `acl bootstrap`.
@@ -99,7 +99,7 @@ pub struct Bootstrap {
     #[arg(value_name = "FILE")]
     secret_file: Option<String>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 fn parse_role_id(text: &str) -> Result<ObjectId, &'static str> {
@@ -181,7 +181,7 @@ fn read_secret(file: Option<&str>) -> Result<Redacted<String>, Failure> {
 }
 
 /// Prints a token with its secret.
-pub fn print_token(token: &AclToken, output: &Output) -> CommandResult {
+pub fn print_token(token: &AclToken, output: &OutputFlags) -> CommandResult {
     super::print_object(token, output, format_token)
 }
 

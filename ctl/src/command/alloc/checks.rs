@@ -10,7 +10,7 @@ use super::select;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::text::{self, IdLength};
 
 /// Arguments of `alloc checks`.
@@ -22,7 +22,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -34,7 +34,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let value = match response {
         Ok(response) => response.value,
         Err(error) => {
-            return Err(selected.annotate_failure("", Failure::request("querying allocation checks", &error)).await);
+            return Err(selected
+                .append_not_running_reason("", Failure::from_api_error("querying allocation checks", &error))
+                .await);
         }
     };
     if let Some(text) = args.output.render(&value)? {
@@ -42,7 +44,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let checks: Option<BTreeMap<String, AllocCheckStatus>> = serde_json::from_value(value)
-        .map_err(|error| Failure::request("querying allocation checks", &nomadd_api::ApiError::Decode(error)))?;
+        .map_err(|error| Failure::from_api_error("querying allocation checks", &nomadd_api::ApiError::Decode(error)))?;
     println!("{}", format_checks(&checks.unwrap_or_default()));
     Ok(0)
 }

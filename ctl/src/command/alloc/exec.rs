@@ -7,7 +7,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::select::{self, Selector};
+use super::select::{self, AllocationSelector};
 use super::stream::{self, Destination};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
     group: String,
     #[command(flatten)]
-    session: SessionFlags,
+    session: ExecSessionFlags,
     /// Allocation ID or prefix (with -job, a job ID), followed by the command
     #[arg(value_name = "ALLOCATION COMMAND", trailing_var_arg = true)]
     positionals: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Args {
 
 /// Flags that control how a remote command is attached to the local terminal.
 #[derive(Debug, clap::Args)]
-pub struct SessionFlags {
+pub struct ExecSessionFlags {
     /// Forward standard input
     #[arg(short = 'i', num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     interactive: bool,
@@ -65,7 +65,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Some((_, [])) => return Err(Failure::usage("A command is required", "alloc exec")),
         Some((prefix, command)) => (prefix, command),
     };
-    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: &args.task, wait: false };
+    let selector = AllocationSelector { prefix, by_job: args.job, group: &args.group, task: &args.task, wait: false };
     let selected = select::select(&context, selector, IdLength::Short).await?;
     let task = if args.task.is_empty() {
         selected.only_task().await?
@@ -78,12 +78,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("task", &task)
         .query("command", command_json);
     match args.session.run(&selected.client, request, &context, "alloc exec").await {
-        Err(failure) => Err(selected.annotate_failure(&task, failure).await),
+        Err(failure) => Err(selected.append_not_running_reason(&task, failure).await),
         result => result,
     }
 }
 
-impl SessionFlags {
+impl ExecSessionFlags {
     /// Opens the session of an exec or action request, and serves it until the command ends.
     pub async fn run(&self, client: &Client, request: Request, context: &Context, command: &str) -> CommandResult {
         let escape =

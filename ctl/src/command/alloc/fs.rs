@@ -3,11 +3,11 @@
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{AllocFileInfo, ClientStatus};
 
-use super::select::{self, SelectedAllocation, Selector};
+use super::select::{self, AllocationSelector, SelectedAllocation};
 use super::stream::{self, Destination, StreamOptions, StreamRange};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 use crate::text::{self, IdLength};
 
@@ -45,7 +45,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -59,7 +59,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let range =
         stream::parse_range(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
-    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: "", wait: args.follow };
+    let selector = AllocationSelector { prefix, by_job: args.job, group: &args.group, task: "", wait: args.follow };
     let selected = select::select(&context, selector, IdLength::from_verbose(args.verbose)).await?;
     let file = file_info(&selected, path, args.follow).await?;
     if args.stat {
@@ -94,7 +94,7 @@ async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> R
         };
         // Like Nomad, the agent reports a missing file with one of several status codes.
         if !may_appear || !matches!(error.status(), Some(400 | 404 | 500)) {
-            return Err(selected.annotate_failure("", Failure::new(format_error_chain(&error))).await);
+            return Err(selected.append_not_running_reason("", Failure::new(format_error_chain(&error))).await);
         }
         may_appear = selected.fetch_state().await?.client_status == ClientStatus::Pending;
         if may_appear && !std::mem::replace(&mut printed_wait_notice, true) {
@@ -105,7 +105,11 @@ async fn file_info(selected: &SelectedAllocation, path: &str, follow: bool) -> R
 }
 
 /// Prints a response in the requested output format, or by default with `format_text`.
-fn print<T: serde::Serialize>(output: &Output, response: &T, format_text: impl FnOnce() -> String) -> CommandResult {
+fn print<T: serde::Serialize>(
+    output: &OutputFlags,
+    response: &T,
+    format_text: impl FnOnce() -> String,
+) -> CommandResult {
     let value =
         serde_json::to_value(response).map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
     match output.render(&value)? {

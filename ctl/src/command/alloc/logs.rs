@@ -5,7 +5,7 @@ use std::sync::Once;
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{ClientStatus, TaskStatus};
 
-use super::select::{self, SelectedAllocation, Selector};
+use super::select::{self, AllocationSelector, SelectedAllocation};
 use super::stream::{self, Destination, START_POLL_INTERVAL, StreamOptions};
 use crate::context::Context;
 use crate::failure::{self, CommandResult, Failure};
@@ -62,7 +62,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         stream::parse_range(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
     let task = args.task.clone().or(task);
     let requested_task = task.as_deref().unwrap_or_default();
-    let selector = Selector { prefix, by_job: args.job, group: &args.group, task: requested_task, wait: args.follow };
+    let selector =
+        AllocationSelector { prefix, by_job: args.job, group: &args.group, task: requested_task, wait: args.follow };
     let selected = select::select(&context, selector, IdLength::from_verbose(args.verbose)).await?;
     let task = match task {
         Some(task) => task,
@@ -129,7 +130,7 @@ async fn print_log(
                 }
                 tokio::time::sleep(START_POLL_INTERVAL).await;
             }
-            Err(error) => return Err(selected.annotate_failure(task, read_failure(log_type, &error)).await),
+            Err(error) => return Err(selected.append_not_running_reason(task, read_failure(log_type, &error)).await),
             Ok(write_result) => return write_result,
         }
     }

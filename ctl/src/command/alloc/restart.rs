@@ -52,7 +52,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let Err(error) = result else { return Ok(0) };
     Err(selected
-        .annotate_failure(
+        .append_not_running_reason(
             &task,
             Failure::new(format!("Failed to restart allocation:\n\n{}", failure::format_error_chain(&error))),
         )

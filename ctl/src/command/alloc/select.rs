@@ -30,7 +30,7 @@ pub async fn allocation(context: &Context, prefix: &str, id_length: IdLength) ->
 
 /// The flags and arguments that select an allocation.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Selector<'a> {
+pub struct AllocationSelector<'a> {
     /// An allocation ID or prefix; with `by_job`, a job ID or prefix.
     pub prefix: &'a str,
     /// Whether `-job` is set.
@@ -46,7 +46,7 @@ pub struct Selector<'a> {
 /// Selects an allocation by its ID, or with `-job` the best match among those of a job.
 pub async fn select(
     context: &Context,
-    selector: Selector<'_>,
+    selector: AllocationSelector<'_>,
     id_length: IdLength,
 ) -> Result<SelectedAllocation, Failure> {
     if selector.by_job {
@@ -60,8 +60,8 @@ pub async fn select(
 
 /// Selects among the allocations of a job that have the group and the task: the newest in which the task runs, else
 /// the newest running one, else the newest.
-pub async fn select_in_job(context: &Context, selector: Selector<'_>) -> Result<SelectedAllocation, Failure> {
-    let Selector { prefix, group, task, wait, by_job: _ } = selector;
+pub async fn select_in_job(context: &Context, selector: AllocationSelector<'_>) -> Result<SelectedAllocation, Failure> {
+    let AllocationSelector { prefix, group, task, wait, by_job: _ } = selector;
     let (resolved, context) = job::requests::resolve_job(prefix, context).await?;
     let mut printed_wait_notice = false;
     loop {
@@ -71,13 +71,13 @@ pub async fn select_in_job(context: &Context, selector: Selector<'_>) -> Result<
         {
             return Ok(SelectedAllocation { id, client: resolved.client });
         }
-        let job: Job = job::requests::call(&context, Request::get(resolved.path("")), "querying job").await?;
+        let job: Job = job::requests::call(&context, Request::get(resolved.api_path("")), "querying job").await?;
         if let Some(id) = best_match(&allocations, Some(&job), group, task) {
             return Ok(SelectedAllocation { id, client: resolved.client });
         }
-        job::names::validate(&job, &allocations, &[group], &[task])?;
+        job::group_task_flags::validate(&job, &allocations, &[group], &[task])?;
         let command_hint = |name| suggested_command(name, &resolved.client.namespace, &text::shell_quote(&resolved.id));
-        if job.periodic.is_some() || job::status::block::is_parameterized(&job) {
+        if job.periodic.is_some() || job::status::header::is_parameterized(&job) {
             return Err(Failure::new(format!(
                 "Job {:?} has no allocations of its own: name one of the child jobs that '{}' lists",
                 resolved.id,
@@ -121,7 +121,7 @@ impl SelectedAllocation {
     pub async fn fetch_json(&self) -> Result<Value, Failure> {
         let request = Request::get(format!("/v1/allocation/{}", self.id));
         let result = self.client.call::<Value>(request).await;
-        Ok(result.map_err(|error| Failure::request("querying allocation", &error))?.value)
+        Ok(result.map_err(|error| Failure::from_api_error("querying allocation", &error))?.value)
     }
 
     /// Returns the task names in job order.
@@ -137,11 +137,11 @@ impl SelectedAllocation {
     /// Reads the states of the allocation and its tasks.
     pub async fn fetch_state(&self) -> Result<AllocationListStub, Failure> {
         let response = self.client.call(Request::get(format!("/v1/allocation/{}", self.id))).await;
-        Ok(response.map_err(|error| Failure::request("querying allocation", &error))?.value)
+        Ok(response.map_err(|error| Failure::from_api_error("querying allocation", &error))?.value)
     }
 
     /// Appends the reason to a failure if the task is not running. An empty `task` covers all tasks.
-    pub async fn annotate_failure(&self, task: &str, failure: Failure) -> Failure {
+    pub async fn append_not_running_reason(&self, task: &str, failure: Failure) -> Failure {
         // A failure without a message is a closed pipe.
         if failure.message.is_empty() {
             return failure;

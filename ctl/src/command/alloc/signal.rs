@@ -47,5 +47,5 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Err(error) => Err(error),
     };
     let Err(error) = result else { return Ok(0) };
-    Err(selected.annotate_failure(&task, Failure::request("signalling allocation", &error)).await)
+    Err(selected.append_not_running_reason(&task, Failure::from_api_error("signalling allocation", &error)).await)
 }

@@ -10,12 +10,12 @@ use super::select;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::hint;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::allocations;
 use crate::text::{self, IdLength};
 
-pub mod block;
 pub mod details;
+pub mod header;
 
 /// Arguments of `alloc status`.
 #[derive(Debug, clap::Args)]
@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// An allocation with the related data that its status shows.
@@ -64,7 +64,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     let args = Args { allocation: Vec::new(), short: false, stats: false, verbose, output };
     show(&args, prefix, context).await
 }
@@ -82,7 +82,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
     view.check_results = fetch_checks(&selected.client, &selected.id).await;
     let now = text::now();
     if args.short {
-        println!("{}", block::format_short(&view, args.verbose, context, now));
+        println!("{}", header::format_short(&view, args.verbose, context, now));
     } else {
         let options = details::Options { verbose: args.verbose, stats: args.stats };
         println!("{}", details::format_details(&view, options, context, now));
@@ -94,7 +94,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
 /// Prints the list of all allocations in the requested output format.
 async fn list(args: &Args, context: &Context) -> CommandResult {
     let response = context.client.call::<Value>(Request::get("/v1/allocations")).await;
-    let mut value = response.map_err(|error| Failure::request("querying allocations", &error))?.value;
+    let mut value = response.map_err(|error| Failure::from_api_error("querying allocations", &error))?.value;
     allocations::sort_json_newest_first(&mut value);
     print!("{}", args.output.render(&value)?.unwrap_or_default());
     Ok(0)
@@ -104,7 +104,7 @@ async fn list(args: &Args, context: &Context) -> CommandResult {
 fn decode(mut value: Value) -> Result<AllocationView, Failure> {
     let job = value.get_mut("Job").map(Value::take).unwrap_or_default();
     let allocation = serde_json::from_value(value)
-        .map_err(|error| Failure::request("querying allocation", &ApiError::Decode(error)))?;
+        .map_err(|error| Failure::from_api_error("querying allocation", &ApiError::Decode(error)))?;
     Ok(AllocationView { allocation, job, ..AllocationView::default() })
 }
 
@@ -125,7 +125,7 @@ async fn fetch_followup_eval(client: &Client, allocation: &Allocation) -> Result
     match client.call(request).await {
         Ok(response) => Ok(Some(response.value)),
         Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(Failure::request("querying evaluation", &error)),
+        Err(error) => Err(Failure::from_api_error("querying evaluation", &error)),
     }
 }
 

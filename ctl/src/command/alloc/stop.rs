@@ -34,7 +34,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let request = Request::post(format!("/v1/allocation/{}/stop", selected.id))
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
     let response = selected.client.call::<AllocStopResponse>(request).await;
-    let response = response.map_err(|error| Failure::request("stopping allocation", &error))?.value;
+    let response = response.map_err(|error| Failure::from_api_error("stopping allocation", &error))?.value;
     let eval_id = response.eval_id.to_string();
     if args.detach {
         println!("{eval_id}");

@@ -68,12 +68,18 @@ pub async fn print_stream(
 ) -> Result<Result<(), Failure>, ApiError> {
     let lines = match options.range {
         StreamRange::All => {
-            return copy(client.frames(with_origin(request, options.follow, "start", 0)).await?, options.destination)
-                .await;
+            return copy(
+                client.frames(with_start_position(request, options.follow, "start", 0)).await?,
+                options.destination,
+            )
+            .await;
         }
         StreamRange::Bytes(bytes) => {
-            return copy(client.frames(with_origin(request, options.follow, "end", bytes)).await?, options.destination)
-                .await;
+            return copy(
+                client.frames(with_start_position(request, options.follow, "end", bytes)).await?,
+                options.destination,
+            )
+            .await;
         }
         StreamRange::Lines(lines) => lines,
     };
@@ -84,7 +90,7 @@ pub async fn print_stream(
     }
     // Follow from the same offset before the end. The first `tail.len()` bytes are the backlog and the rest is new, so
     // no line is cut or missed between the two requests.
-    let mut frames = client.frames(with_origin(request, true, "end", tail_bytes)).await?;
+    let mut frames = client.frames(with_start_position(request, true, "end", tail_bytes)).await?;
     let mut received = Vec::new();
     let deadline = tokio::time::Instant::now() + BACKLOG_TIMEOUT;
     while received.len() < tail.len() {
@@ -110,7 +116,8 @@ pub async fn print_stream(
 pub async fn read_tail(client: &Client, request: &Request, lines: usize) -> Result<(StreamFrame, u64), ApiError> {
     let mut tail_bytes = (lines as u64).saturating_mul(BYTES_PER_LINE).clamp(4096, MAX_TAIL_BYTES);
     loop {
-        let tail = collect(client.frames(with_origin(request.clone(), false, "end", tail_bytes)).await?).await?;
+        let tail =
+            collect(client.frames(with_start_position(request.clone(), false, "end", tail_bytes)).await?).await?;
         let has_enough_lines = count_newlines(&tail.data.0) > lines || (tail.data.0.len() as u64) < tail_bytes;
         if has_enough_lines || tail_bytes >= MAX_TAIL_BYTES {
             return Ok((tail, tail_bytes));
@@ -120,7 +127,7 @@ pub async fn read_tail(client: &Client, request: &Request, lines: usize) -> Resu
 }
 
 /// Adds the parameters that start a stream at `offset` bytes from its start or end.
-pub fn with_origin(request: Request, follow: bool, origin: &str, offset: impl ToString) -> Request {
+pub fn with_start_position(request: Request, follow: bool, origin: &str, offset: impl ToString) -> Request {
     request.query("follow", follow).query("origin", origin).query("offset", offset)
 }
 

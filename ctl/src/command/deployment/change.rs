@@ -56,7 +56,7 @@ pub async fn run(args: Args, change: Change, context: Context) -> CommandResult 
     let deployment = find::deployment(&context, prefix, id_length).await?;
     let context = find::with_namespace(&context, &deployment.namespace);
     let id = deployment.id.to_string();
-    let to_failure = |error: ApiError| Failure::request(action, &error);
+    let to_failure = |error: ApiError| Failure::from_api_error(action, &error);
     let put = |route: &str| Request::put(format!("/v1/deployment/{route}/{id}"));
     let request = match change {
         Change::Fail => put("fail").json(&json!({ "DeploymentID": id })),
@@ -91,7 +91,7 @@ pub async fn monitor_evaluation(
         return Ok(0);
     }
     println!();
-    let result = monitor::watch_evaluation(context, &eval_id, id_length).await?;
+    let result = monitor::follow_evaluation_with_result(context, &eval_id, id_length).await?;
     // After a deliberate failure with auto-revert, the exit code reflects the rollback.
     match result
         .deployment

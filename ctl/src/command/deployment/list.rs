@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::deployment;
 use crate::text::IdLength;
 
@@ -19,7 +19,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -28,12 +28,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Lists all deployments, for `deployment status` without an ID.
-pub async fn list_all(verbose: bool, filter: &str, output: Output, context: &Context) -> CommandResult {
+pub async fn list_all(verbose: bool, filter: &str, output: OutputFlags, context: &Context) -> CommandResult {
     list(&Args { filter: filter.to_owned(), verbose, output }, context).await
 }
 
 async fn list(args: &Args, context: &Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("retrieving deployments", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("retrieving deployments", &error);
     let request = Request::get("/v1/deployments").query("reverse", "true").query("filter", &args.filter);
     let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render(&value)? {

@@ -32,7 +32,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let deployment = find::deployment(&context, prefix, id_length).await?;
     let context = find::with_namespace(&context, &deployment.namespace);
     let id = deployment.id.to_string();
-    let to_failure = |error: ApiError| Failure::request("promoting deployment", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("promoting deployment", &error);
     let body = DeploymentPromoteRequest { deployment_id: id.clone(), all: args.group.is_empty(), groups: args.group };
     let request = Request::put(format!("/v1/deployment/promote/{id}")).json(&body).map_err(to_failure)?;
     let response = context.client.call::<DeploymentUpdateResponse>(request).await.map_err(to_failure)?.value;

@@ -8,7 +8,7 @@ use super::list;
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::{allocations, deployment};
 use crate::text::{self, IdLength};
 use crate::{hint, monitor};
@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -43,16 +43,16 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     show(prefix, false, verbose, output, context).await
 }
 
-async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context: &Context) -> CommandResult {
+async fn show(prefix: &str, watch: bool, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     let id_length = IdLength::from_verbose(verbose);
     let found = find::deployment(context, prefix, id_length).await?;
     let context = &find::with_namespace(context, &found.namespace);
     let id = found.id.to_string();
-    let to_failure = |error: ApiError| Failure::request("retrieving deployment", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("retrieving deployment", &error);
     if output.is_machine_readable() {
         let value = context.client.call::<Value>(Request::get(format!("/v1/deployment/{id}"))).await;
         print!("{}", output.render(&value.map_err(to_failure)?.value)?.unwrap_or_default());
@@ -81,7 +81,7 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
 async fn print_ui_link(deployment: &Deployment, context: &Context) {
     let job_page = match &*deployment.namespace {
         "" | "default" => format!("/jobs/{}", nomadd_api::encode_path_segment(&deployment.job_id)),
-        namespace => hint::job_page(&deployment.job_id, namespace),
+        namespace => hint::job_ui_path(&deployment.job_id, namespace),
     };
     hint::print_web_ui_link(context, "all deployments for this job", &format!("{job_page}/deployments")).await;
 }

@@ -31,7 +31,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         ([], filter) if !filter.is_empty() => {
             let request = Request::get("/v1/evaluations/count").query("filter", filter);
             let count = context.client.call::<EvalCountResponse>(request).await;
-            let count = count.map_err(|error| Failure::request("listing evaluations", &error))?.value.count;
+            let count = count.map_err(|error| Failure::from_api_error("listing evaluations", &error))?.value.count;
             if count == 0 {
                 return Err(Failure::new("failed to find any evals that matched filter criteria"));
             }
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             return Err(Failure::usage(message, "eval delete"));
         }
     };
-    let to_failure = |error: ApiError| Failure::request("deleting evaluations", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("deleting evaluations", &error);
     let delete_request = Request::delete("/v1/evaluations").json(&request).map_err(to_failure)?;
     let response = context.client.call::<Option<EvalDeleteResponse>>(delete_request).await.map_err(to_failure)?.value;
     let count = response.map(|response| response.count).filter(|count| *count > 0);

@@ -8,7 +8,7 @@ use crate::command::page::{self, PageFlags};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::hint;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::evaluations::placement_failures_cell;
 use crate::table::Table;
 use crate::text::{IdLength, or_none};
@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -42,7 +42,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .query("status", &args.status)
         .query("filter", &args.filter);
     let request = args.page.apply_to(request);
-    let to_failure = |error: ApiError| Failure::request("querying evaluations", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying evaluations", &error);
     let response = context.client.call::<Value>(request).await.map_err(to_failure)?;
     if let Some(text) = args.output.render_with_omitted_fields(&response.value, Evaluation::complete)? {
         print!("{text}");

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::evaluations::placement_failures_cell;
 use crate::show::placement;
 use crate::table::{KeyValueBlock, Table};
@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// An evaluation with the related data that its status shows.
@@ -50,7 +50,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     let args = Args { evaluation: Vec::new(), monitor: false, verbose, output };
     show(&args, arguments::exactly_one(&[prefix.to_owned()], "<evaluation>", "status")?, context).await
 }
@@ -63,7 +63,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
     if args.monitor {
         return monitor::follow_evaluation(context, &id, id_length).await;
     }
-    let to_failure = |error: ApiError| Failure::request("querying evaluation", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying evaluation", &error);
     let request = Request::get(format!("/v1/evaluation/{id}")).query("related", "true");
     let value = context.client.call::<Value>(request).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render_with_omitted_fields(&value, Evaluation::complete)? {
@@ -75,7 +75,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
     let evaluation = serde_json::from_value(value).map_err(|error| to_failure(ApiError::Decode(error)))?;
     let request = Request::get(format!("/v1/evaluation/{id}/allocations"));
     let response = context.client.call::<Option<_>>(request).await;
-    let response = response.map_err(|error| Failure::request("querying related allocations", &error))?;
+    let response = response.map_err(|error| Failure::from_api_error("querying related allocations", &error))?;
     let view = EvaluationView { evaluation, related_evals: related, allocations: response.value.unwrap_or_default() };
     println!("{}", format_status(&view, args.verbose, context, text::now()));
     hint::print_web_ui_link(context, "evaluation details", &format!("/evaluations?currentEval={id}")).await;

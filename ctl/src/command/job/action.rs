@@ -4,8 +4,8 @@ use nomadd_api::Request;
 use nomadd_model::JobAction;
 
 use super::requests;
-use crate::command::alloc::exec::SessionFlags;
-use crate::command::alloc::select::{self, SelectedAllocation, Selector};
+use crate::command::alloc::exec::ExecSessionFlags;
+use crate::command::alloc::select::{self, AllocationSelector, SelectedAllocation};
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(long, value_name = "TASK", default_value = "", hide_default_value = true)]
     task: String,
     #[command(flatten)]
-    session: SessionFlags,
+    session: ExecSessionFlags,
 }
 
 /// Runs the action and returns its exit code.
@@ -55,24 +55,24 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     // job version.
     let mut task = args.task.clone();
     if task.is_empty() || group.is_empty() {
-        let request = Request::get(resolved.path("/actions"));
+        let request = Request::get(resolved.api_path("/actions"));
         let actions: Option<Vec<JobAction>> = requests::call(&context, request, "listing actions").await?;
         let actions = actions.unwrap_or_default();
         let action = find_action(&actions, name, &group, &task)?;
         (group, task) = (action.task_group_name.to_string(), action.task_name.to_string());
     }
-    let selector = Selector { prefix: &resolved.id, by_job: true, group: &group, task: &task, wait: false };
+    let selector = AllocationSelector { prefix: &resolved.id, by_job: true, group: &group, task: &task, wait: false };
     let selected = match allocation {
         Some(allocation) => SelectedAllocation { id: allocation.id.to_string(), client: context.client.clone() },
         None => select::select_in_job(&context, selector).await?,
     };
-    let request = Request::get(resolved.path("/action"))
+    let request = Request::get(resolved.api_path("/action"))
         .query("action", name)
         .query("allocID", &selected.id)
         .query("group", group)
         .query("task", &task);
     match args.session.run(&context.client, request, &context, "job action").await {
-        Err(failure) => Err(selected.annotate_failure(&task, failure).await),
+        Err(failure) => Err(selected.append_not_running_reason(&task, failure).await),
         result => result,
     }
 }

@@ -7,7 +7,7 @@ use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::CommandResult;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::allocations;
 use crate::text;
 
@@ -23,7 +23,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -31,7 +31,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.job, "<job>", "job allocs")?;
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     if args.output.is_machine_readable() {
-        let request = Request::get(resolved.path("/allocations")).query("all", if args.all { "true" } else { "" });
+        let request = Request::get(resolved.api_path("/allocations")).query("all", if args.all { "true" } else { "" });
         let mut value: Value = requests::call(&context, request, "retrieving allocations").await?;
         allocations::sort_json_newest_first(&mut value);
         print!("{}", args.output.render(&value)?.unwrap_or_default());

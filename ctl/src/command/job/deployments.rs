@@ -8,7 +8,7 @@ use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::deployment;
 use crate::text::IdLength;
 
@@ -27,7 +27,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -36,13 +36,14 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let id_length = IdLength::from_verbose(args.verbose);
     let subpath = if args.latest { "/deployment" } else { "/deployments" };
-    let request = Request::get(resolved.path(subpath)).query("all", if args.all { "true" } else { "" });
+    let request = Request::get(resolved.api_path(subpath)).query("all", if args.all { "true" } else { "" });
     let value: Value = requests::call(&context, request, "retrieving deployments").await?;
     if let Some(rendered) = args.output.render(&value)? {
         print!("{rendered}");
         return Ok(0);
     }
-    let decode_failure = |error| Failure::request("retrieving deployments", &nomadd_api::ApiError::Decode(error));
+    let decode_failure =
+        |error| Failure::from_api_error("retrieving deployments", &nomadd_api::ApiError::Decode(error));
     if args.latest {
         let newest: Option<Deployment> = serde_json::from_value(value).map_err(decode_failure)?;
         match newest {

@@ -75,7 +75,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     };
     let to_failure =
         |error: nomadd_api::ApiError| Failure::new(format!("Failed to dispatch job: {}", format_error_chain(&error)));
-    let request = Request::put(resolved.path("/dispatch")).query("idempotency_token", args.idempotency_token);
+    let request = Request::put(resolved.api_path("/dispatch")).query("idempotency_token", args.idempotency_token);
     let request = request.json(&body).map_err(to_failure)?;
     let response = context.client.call::<JobDispatchResponse>(request).await.map_err(to_failure)?.value;
     let id_length = IdLength::from_verbose(args.verbose);
@@ -88,7 +88,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     println!();
-    hint::print_web_ui_link(&context, "this job", &hint::job_page(&response.dispatched_job_id, context.namespace()))
+    hint::print_web_ui_link(&context, "this job", &hint::job_ui_path(&response.dispatched_job_id, context.namespace()))
         .await;
     // A repeated idempotency token gives no evaluation, but the job of the first dispatch can still be awaited.
     let code = match response.eval_id.is_some() {

@@ -36,7 +36,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         ..JobEvaluateRequest::default()
     };
     let response: JobRegisterResponse =
-        requests::call_with_body(&context, Request::put(resolved.path("/evaluate")), &body, "evaluating job").await?;
+        requests::call_with_body(&context, Request::put(resolved.api_path("/evaluate")), &body, "evaluating job")
+            .await?;
     let id_length = IdLength::from_verbose(args.verbose);
     if args.detach {
         println!("Created eval ID: {:?} ", id_length.format(response.eval_id));

@@ -8,7 +8,7 @@ use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::diff;
 use crate::table::KeyValueBlock;
 use crate::text;
@@ -34,7 +34,7 @@ pub struct Args {
     #[arg(long, value_name = "VERSION")]
     diff_version: Option<u64>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
@@ -44,12 +44,13 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Err(Failure::usage("-diff-tag and -diff-version can only be used along with -p", "job history"));
     }
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
-    let request = Request::get(resolved.path("/versions"))
+    let request = Request::get(resolved.api_path("/versions"))
         .query("diffs", if args.show_diffs { "true" } else { "" })
         .query("diff_tag", args.diff_tag.clone().unwrap_or_default())
         .query("diff_version", args.diff_version.map(|version| version.to_string()).unwrap_or_default());
     let mut response: Value = requests::call(&context, request, "retrieving job versions").await?;
-    let decode_failure = |error| Failure::request("retrieving job versions", &nomadd_api::ApiError::Decode(error));
+    let decode_failure =
+        |error| Failure::from_api_error("retrieving job versions", &nomadd_api::ApiError::Decode(error));
     let decoded: JobVersionsResponse = serde_json::from_value(response.clone()).map_err(decode_failure)?;
     let is_selected = |job: &Job| args.version.is_none_or(|version| version == job.version);
     if !decoded.versions.iter().any(|job| is_selected(job)) {
@@ -75,7 +76,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     for (index, job) in decoded.versions.iter().enumerate().filter(|(_, job)| is_selected(job)) {
         let mut text = format_version(job, decoded.diffs.get(index), &context);
         if let (true, Some(value)) = (args.full, raw_versions.get(index)) {
-            let json = Output { json: true, ..Output::default() }.render(value)?.unwrap_or_default();
+            let json = OutputFlags { json: true, ..OutputFlags::default() }.render(value)?.unwrap_or_default();
             text.push_str(&format!("\n{}", json.trim_end()));
         }
         texts.push(text);

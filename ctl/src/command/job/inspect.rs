@@ -8,7 +8,7 @@ use super::resolve;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, suggested_command};
-use crate::output::Output;
+use crate::output::OutputFlags;
 
 /// Arguments of `job inspect`.
 #[derive(Debug, clap::Args)]
@@ -25,27 +25,27 @@ pub struct Args {
     #[arg(long, value_name = "VERSION")]
     version: Option<u64>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.job, "<job>", "job inspect")?;
     let resolved = resolve::job(&context.client, prefix).await?;
-    let to_failure = |error: &nomadd_api::ApiError| Failure::request("inspecting job", error);
+    let to_failure = |error: &nomadd_api::ApiError| Failure::from_api_error("inspecting job", error);
     if args.hcl {
         let version = match args.version {
             Some(version) => version,
             None => {
                 let job = resolved
                     .client
-                    .call::<Value>(Request::get(resolved.path("")))
+                    .call::<Value>(Request::get(resolved.api_path("")))
                     .await
                     .map_err(|error| to_failure(&error))?;
                 job.value["Version"].as_u64().unwrap_or_default()
             }
         };
-        let request = Request::get(resolved.path("/submission")).query("version", version);
+        let request = Request::get(resolved.api_path("/submission")).query("version", version);
         let submission: JobSubmission = resolved.client.call(request).await.map_err(|error| to_failure(&error))?.value;
         if args.with_vars {
             print!("{}", format_variables(&submission));
@@ -57,7 +57,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         None => {
             resolved
                 .client
-                .call::<Value>(Request::get(resolved.path("")))
+                .call::<Value>(Request::get(resolved.api_path("")))
                 .await
                 .map_err(|error| to_failure(&error))?
                 .value
@@ -65,7 +65,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Some(version) => {
             let mut response: Value = resolved
                 .client
-                .call(Request::get(resolved.path("/versions")))
+                .call(Request::get(resolved.api_path("/versions")))
                 .await
                 .map_err(|error| to_failure(&error))?
                 .value;
@@ -88,7 +88,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     // job.
     let rendered = match args.output.is_machine_readable() {
         true => args.output.render(&job)?,
-        false => Output { json: true, ..Output::default() }.render(&json!({ "Job": job }))?,
+        false => OutputFlags { json: true, ..OutputFlags::default() }.render(&json!({ "Job": job }))?,
     };
     print!("{}", rendered.unwrap_or_default());
     Ok(0)

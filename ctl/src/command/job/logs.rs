@@ -108,9 +108,14 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return journal::run(&args, tail_lines, &resolved, &context).await;
     }
     if args.group.is_some() || args.task.is_some() {
-        let job = requests::call(&context, Request::get(resolved.path("")), "querying job").await?;
+        let job = requests::call(&context, Request::get(resolved.api_path("")), "querying job").await?;
         let allocations = requests::fetch_allocations(&resolved, &context, false).await?;
-        super::names::validate(&job, &allocations, args.group.as_deref().as_slice(), args.task.as_deref().as_slice())?;
+        super::group_task_flags::validate(
+            &job,
+            &allocations,
+            args.group.as_deref().as_slice(),
+            args.task.as_deref().as_slice(),
+        )?;
     }
     if args.follow {
         let mut opened_logs: BTreeSet<(AllocationId, String, &'static str)> = BTreeSet::new();
@@ -137,7 +142,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         log_count += 1;
         let mut reader = LogReader::new(context.client.clone(), log, tail_lines, false);
         loop {
-            match reader.read_journal_line().await {
+            match reader.read_line().await {
                 Ok(Some(line)) => println!("{line}"),
                 Ok(None) => break,
                 Err(reason) => {
@@ -160,7 +165,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 /// A resumable source of lines. After an error, reading continues with the next unread line.
 trait LineSource: Send {
     /// Returns the next line, `None` at the end, or an error that may be retried.
-    fn read_journal_line(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    fn read_line(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
 }
 
 /// The tokio tasks that copy logs, and the channel they print to.
@@ -232,9 +237,9 @@ async fn watch_allocations(
     context: &Context,
     index: u64,
 ) -> Result<(Vec<AllocationListStub>, u64), Failure> {
-    let request = Request::get(resolved.path("/allocations")).query("index", index).query("wait", "30s");
+    let request = Request::get(resolved.api_path("/allocations")).query("index", index).query("wait", "30s");
     let response = context.client.call::<Option<Vec<AllocationListStub>>>(request).await;
-    let response = response.map_err(|error| Failure::request("retrieving allocations", &error))?;
+    let response = response.map_err(|error| Failure::from_api_error("retrieving allocations", &error))?;
     // The index is 0 until the first allocation exists, and a query with index 0 would not block.
     Ok((response.value.unwrap_or_default(), response.meta.index.max(1)))
 }
@@ -244,7 +249,7 @@ async fn watch_allocations(
 async fn copy_lines(mut source: impl LineSource, line_sender: mpsc::Sender<String>) {
     let (mut backoff, mut last_error) = (REOPEN_BACKOFF, String::new());
     loop {
-        match source.read_journal_line().await {
+        match source.read_line().await {
             Ok(None) => return,
             Ok(Some(line)) => {
                 (backoff, last_error) = (REOPEN_BACKOFF, String::new());
@@ -301,5 +306,5 @@ fn select_logs(allocation: &AllocationListStub, args: &Args, context: &Context) 
 /// Formats a line prefix: the source and a marker for the stream.
 fn format_prefix(context: &Context, source: &str, log_type: &str) -> String {
     let (ansi_color, marker) = if log_type == "stderr" { ("31", "!") } else { ("36", "|") };
-    context.paint(ansi_color, &format!("{} {marker}", crate::text::printable(source)))
+    context.with_ansi_style(ansi_color, &format!("{} {marker}", crate::text::printable(source)))
 }

@@ -9,7 +9,7 @@ use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, program_name};
 use crate::jobfile::{self, JobFile};
-use crate::output::{Format, Output};
+use crate::output::{Format, OutputFlags};
 use crate::show::{dependencies, diff, placement};
 use crate::table::Table;
 use crate::text;
@@ -83,7 +83,7 @@ async fn plan(args: Args, context: Context) -> CommandResult {
     let value = context.client.call::<Value>(request).await.map_err(|error| to_failure(&error))?.value;
     let response: JobPlanResponse =
         serde_json::from_value(value.clone()).map_err(|error| to_failure(&nomadd_api::ApiError::Decode(error)))?;
-    let output = Output { json: args.json_output, template: args.template.clone(), format: args.format };
+    let output = OutputFlags { json: args.json_output, template: args.template.clone(), format: args.format };
     if let Some(rendered) = output.render(&value)? {
         print!("{rendered}");
         return Ok(exit_code(&response));
@@ -108,25 +108,27 @@ fn print_plan(args: &Args, file: &JobFile, response: &JobPlanResponse, run_argum
 fn format_dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: Time) -> String {
     let mut lines = Vec::new();
     let unmet = dependencies::unmet_messages(&response.dependencies);
-    lines.extend(unmet.iter().map(|message| context.paint("33", &format!("- {message}"))));
+    lines.extend(unmet.iter().map(|message| context.with_ansi_style("33", &format!("- {message}"))));
     if response.failed_tg_allocs.is_empty() {
         let subject = if unmet.is_empty() { "All tasks" } else { "All tasks that do not wait" };
-        lines.push(context.paint("1;32", &format!("- {subject} successfully allocated.")));
+        lines.push(context.with_ansi_style("1;32", &format!("- {subject} successfully allocated.")));
     } else {
         let is_system = file.job.kind.as_deref().is_some_and(|kind| matches!(kind, "system" | "sysbatch"));
         let unplaced = if is_system { "allocations on all nodes" } else { "all allocations" };
-        lines.push(context.paint("1;33", &format!("- WARNING: Failed to place {unplaced}.")));
+        lines.push(context.with_ansi_style("1;33", &format!("- WARNING: Failed to place {unplaced}.")));
         for (index, (group, metric)) in response.failed_tg_allocs.iter().enumerate() {
             if index > 0 {
                 lines.push(String::new());
             }
-            lines.push(context.paint("33", &format!("  {}", placement::summary_line(group, metric))));
-            lines.extend(placement::failure_reasons(metric, "    ").iter().map(|line| context.paint("33", line)));
+            lines.push(context.with_ansi_style("33", &format!("  {}", placement::summary_line(group, metric))));
+            lines.extend(
+                placement::failure_reasons(metric, "    ").iter().map(|line| context.with_ansi_style("33", line)),
+            );
         }
     }
     let next_launch = response.next_periodic_launch;
     if next_launch.0 != 0 && !file.is_parameterized() {
-        lines.push(context.paint(
+        lines.push(context.with_ansi_style(
             "32",
             &format!(
                 "- If submitted now, next periodic launch would be at {} ({} from now).",
@@ -141,7 +143,7 @@ fn format_dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context,
 fn print_preemptions(response: &JobPlanResponse, context: &Context) {
     let preempted = response.annotations.as_ref().map(|annotations| annotations.preempted_allocs.as_slice());
     let Some(preempted @ [_, ..]) = preempted else { return };
-    println!("{}\n", context.paint("1;33", "Preemptions:"));
+    println!("{}\n", context.with_ansi_style("1;33", "Preemptions:"));
     let mut table = Table::new(&["Alloc ID", "Job ID", "Task Group"]);
     for allocation in preempted {
         table.add_row([allocation.id.to_string(), allocation.job_id.to_string(), allocation.task_group.to_string()]);

@@ -30,7 +30,7 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.job, "<job id>", "job promote")?;
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
-    let request = Request::get(resolved.path("/deployment"));
+    let request = Request::get(resolved.api_path("/deployment"));
     let newest: Option<Deployment> = requests::call(&context, request, "retrieving deployments").await?;
     let newest = newest.ok_or_else(|| Failure::new(format!("Job {:?} has no deployment to promote", resolved.id)))?;
     let body = DeploymentPromoteRequest {

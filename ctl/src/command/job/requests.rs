@@ -17,7 +17,12 @@ pub async fn resolve_job(prefix: &str, context: &Context) -> Result<(ResolvedJob
 
 /// Sends a request and decodes the response. A failure reads `Error <action>: <cause>`.
 pub async fn call<T: DeserializeOwned>(context: &Context, request: Request, action: &str) -> Result<T, Failure> {
-    context.client.call(request).await.map(|response| response.value).map_err(|error| Failure::request(action, &error))
+    context
+        .client
+        .call(request)
+        .await
+        .map(|response| response.value)
+        .map_err(|error| Failure::from_api_error(action, &error))
 }
 
 /// Like [`call`], with a JSON body.
@@ -27,7 +32,7 @@ pub async fn call_with_body<B: serde::Serialize, T: DeserializeOwned>(
     body: &B,
     action: &str,
 ) -> Result<T, Failure> {
-    let request = request.json(body).map_err(|error| Failure::request(action, &error))?;
+    let request = request.json(body).map_err(|error| Failure::from_api_error(action, &error))?;
     call(context, request, action).await
 }
 
@@ -40,7 +45,10 @@ pub fn has_dependencies(job: &Job) -> bool {
 pub async fn fetch_dependencies(client: &Client, job: &str) -> Result<Vec<DependencyStatus>, Failure> {
     let request = Request::get(format!("/v1/job/{}/dependencies", nomadd_api::encode_path_segment(job)));
     let response = client.call::<Option<Vec<DependencyStatus>>>(request).await;
-    Ok(response.map_err(|error| Failure::request("querying job dependencies", &error))?.value.unwrap_or_default())
+    Ok(response
+        .map_err(|error| Failure::from_api_error("querying job dependencies", &error))?
+        .value
+        .unwrap_or_default())
 }
 
 /// Fetches the allocations of a job, newest first, optionally with those of earlier jobs with the same ID.
@@ -50,7 +58,7 @@ pub async fn fetch_allocations(
     include_earlier_jobs: bool,
 ) -> Result<Vec<AllocationListStub>, Failure> {
     let request =
-        Request::get(resolved.path("/allocations")).query("all", if include_earlier_jobs { "true" } else { "" });
+        Request::get(resolved.api_path("/allocations")).query("all", if include_earlier_jobs { "true" } else { "" });
     let list = call::<Option<Vec<AllocationListStub>>>(context, request, "retrieving allocations").await?;
     let mut list = list.unwrap_or_default();
     crate::show::allocations::sort_newest_first(&mut list);

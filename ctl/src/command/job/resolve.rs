@@ -18,7 +18,7 @@ pub struct ResolvedJob {
 
 impl ResolvedJob {
     /// Returns the API path of the job or of a subresource: `path("")`, `path("/versions")`.
-    pub fn path(&self, subpath: &str) -> String {
+    pub fn api_path(&self, subpath: &str) -> String {
         format!("/v1/job/{}{subpath}", nomadd_api::encode_path_segment(&self.id))
     }
 }
@@ -57,7 +57,7 @@ async fn list_if_allowed(client: &Client, request: Request, prefix: &str) -> Res
     match client.call::<Option<Vec<JobListStub>>>(request.query("prefix", prefix)).await {
         Ok(response) => Ok(Some(response.value.unwrap_or_default())),
         Err(error) if error.status() == Some(403) && !prefix.is_empty() => Ok(None),
-        Err(error) => Err(Failure::request("querying job prefix", &error)),
+        Err(error) => Err(Failure::from_api_error("querying job prefix", &error)),
     }
 }
 
@@ -71,7 +71,7 @@ pub async fn list_by_prefix(client: &Client, prefix: &str) -> Result<Vec<JobList
     let response = client.call::<Option<Vec<JobListStub>>>(request).await;
     response
         .map(|response| response.value.unwrap_or_default())
-        .map_err(|error| Failure::request("querying job prefix", &error))
+        .map_err(|error| Failure::from_api_error("querying job prefix", &error))
 }
 
 /// Converts a list entry into a resolved job.

@@ -88,9 +88,9 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let mut allocations = requests::fetch_allocations(&resolved, &context, false).await?;
     if !args.groups.is_empty() || !args.tasks.is_empty() {
-        let job: Job = requests::call(&context, Request::get(resolved.path("")), "retrieving job").await?;
+        let job: Job = requests::call(&context, Request::get(resolved.api_path("")), "retrieving job").await?;
         let [groups, tasks] = [&args.groups, &args.tasks].map(|names| Vec::from_iter(names.iter().map(String::as_str)));
-        super::names::validate(&job, &allocations, &groups, &tasks)?;
+        super::group_task_flags::validate(&job, &allocations, &groups, &tasks)?;
     }
     for allocation in allocations.iter().filter(|allocation| is_skipped(allocation, &args)) {
         let id = IdLength::from_verbose(args.verbose).format(allocation.id);
@@ -231,7 +231,7 @@ fn allocation_path(allocation: &AllocationListStub) -> String {
 async fn blocking_query<T: DeserializeOwned>(path: &str, context: &Context, index: &mut u64) -> Result<T, Failure> {
     let request = Request::get(path).query("index", *index).query("wait", "10s");
     let response = context.client.call::<T>(request).await;
-    let response = response.map_err(|error| Failure::request("retrieving allocations", &error))?;
+    let response = response.map_err(|error| Failure::from_api_error("retrieving allocations", &error))?;
     *index = response.meta.index;
     if *index == 0 {
         // A blocking query needs an index, so poll instead.
@@ -315,7 +315,7 @@ async fn reschedule(
         let eval_response = context.client.call::<Evaluation>(Request::get(&evaluation_path)).await;
         let is_eval_complete = eval_response.is_ok_and(|response| response.value.status == EvaluationStatus::Complete);
         let allocations: Option<Vec<AllocationListStub>> =
-            blocking_query(&resolved.path("/allocations"), context, &mut index).await?;
+            blocking_query(&resolved.api_path("/allocations"), context, &mut index).await?;
         match find_replacement(allocation, &allocations.unwrap_or_default()) {
             // A short task may already have completed.
             Some(candidate) if matches!(candidate.client_status, ClientStatus::Running | ClientStatus::Complete) => {

@@ -32,7 +32,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let job_version = match version.parse() {
         Ok(number) => number,
         Err(_) => {
-            let request = Request::get(resolved.path("/versions"));
+            let request = Request::get(resolved.api_path("/versions"));
             let history: JobVersionsResponse = requests::call(&context, request, "retrieving job versions").await?;
             let tagged =
                 history.versions.iter().find(|job| job.version_tag.as_ref().is_some_and(|tag| tag.name == *version));
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
     };
     let body = JobRevertRequest { job_id: resolved.id.clone(), job_version, ..JobRevertRequest::default() };
-    let request = Request::put(resolved.path("/revert"));
+    let request = Request::put(resolved.api_path("/revert"));
     // Nomad uses this wording for a failed revert.
     let response: JobRegisterResponse =
         requests::call_with_body(&context, request, &body, "retrieving job versions").await?;

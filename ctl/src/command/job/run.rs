@@ -11,7 +11,7 @@ use crate::failure::{CommandResult, Failure, program_name};
 use crate::hint;
 use crate::jobfile::{self, JobFile};
 use crate::monitor;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::periodic;
 use crate::text::{self, IdLength};
 
@@ -64,7 +64,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     print_file_warnings(&file.warnings);
     if args.output {
-        let json = Output { json: true, ..Output::default() }.render(&json!({ "Job": file.job }))?;
+        let json = OutputFlags { json: true, ..OutputFlags::default() }.render(&json!({ "Job": file.job }))?;
         print!("{}", json.unwrap_or_default());
         return Ok(0);
     }
@@ -73,7 +73,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let response = register(&args, &file, check_index, &context).await?;
     print_server_warnings(&response.warnings, &context);
     let id_length = IdLength::from_verbose(args.verbose);
-    let page = hint::job_page(&file.id(), context.namespace());
+    let page = hint::job_ui_path(&file.id(), context.namespace());
     if args.detach || response.eval_id.is_none() {
         println!("Job registration successful");
         if response.eval_id.is_some() {
@@ -88,7 +88,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     hint::print_web_ui_link(&context, "this job", &page).await;
-    let result = monitor::watch_evaluation(&context, &response.eval_id.to_string(), id_length).await?;
+    let result = monitor::follow_evaluation_with_result(&context, &response.eval_id.to_string(), id_length).await?;
     match (args.wait, result.deployment) {
         (false, _) => Ok(result.exit_code()),
         (true, Some(deployment)) if deployment.status != DeploymentStatus::Successful => Ok(1),
@@ -120,7 +120,8 @@ async fn register(
         submission: file.submission.clone(),
         ..JobRegisterRequest::default()
     };
-    let request = Request::put("/v1/jobs").json(&body).map_err(|error| Failure::request("submitting job", &error))?;
+    let request =
+        Request::put("/v1/jobs").json(&body).map_err(|error| Failure::from_api_error("submitting job", &error))?;
     match context.client.call(request).await {
         Ok(response) => Ok(response.value),
         Err(error) => {
@@ -149,7 +150,7 @@ pub fn print_server_warnings(warnings: &str, context: &Context) {
     if !warnings.is_empty() {
         println!(
             "{}\n",
-            context.paint("1;33", &format!("Job Warnings:\n{}", text::printable_lines(warnings.trim_end())))
+            context.with_ansi_style("1;33", &format!("Job Warnings:\n{}", text::printable_lines(warnings.trim_end())))
         );
     }
 }

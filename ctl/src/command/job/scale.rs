@@ -39,7 +39,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let count: i64 = count.parse().map_err(not_a_number)?;
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let status: JobScaleStatusResponse =
-        requests::call(&context, Request::get(resolved.path("/scale")), "querying job").await?;
+        requests::call(&context, Request::get(resolved.api_path("/scale")), "querying job").await?;
     let group = match group {
         Some(group) if status.task_groups.contains_key(group) => group.to_owned(),
         Some(group) => return Err(Failure::new(format!("Group {group} not found within job"))),
@@ -57,7 +57,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         target: target.into_iter().map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>(),
         ..ScalingRequest::default()
     };
-    let request = Request::put(resolved.path("/scale"));
+    let request = Request::put(resolved.api_path("/scale"));
     let response: JobRegisterResponse =
         requests::call_with_body(&context, request, &body, "submitting scaling request").await?;
     run::print_server_warnings(&response.warnings, &context);

@@ -8,7 +8,7 @@ use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 use crate::text::{self, IdLength};
 
@@ -21,7 +21,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Lists the events, newest first.
@@ -29,7 +29,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.job, "<job>", "job scaling-events")?;
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let value: Value =
-        requests::call(&context, Request::get(resolved.path("/scale")), "listing scaling events").await?;
+        requests::call(&context, Request::get(resolved.api_path("/scale")), "listing scaling events").await?;
     if args.output.is_machine_readable() {
         let events: Vec<&Value> = value["TaskGroups"]
             .as_object()
@@ -42,7 +42,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Ok(0);
     }
     let status: JobScaleStatusResponse = serde_json::from_value(value)
-        .map_err(|error| Failure::request("listing scaling events", &nomadd_api::ApiError::Decode(error)))?;
+        .map_err(|error| Failure::from_api_error("listing scaling events", &nomadd_api::ApiError::Decode(error)))?;
     let mut events: Vec<_> = status
         .task_groups
         .iter()

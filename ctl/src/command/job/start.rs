@@ -28,20 +28,20 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.job, "<job>", "job start")?;
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
-    let job: Job = requests::call(&context, Request::get(resolved.path("")), "querying job").await?;
+    let job: Job = requests::call(&context, Request::get(resolved.api_path("")), "querying job").await?;
     if !job.stop {
         return Err(Failure::new(format!("Job {:?} has not been stopped", resolved.id)));
     }
     let mut response: Value =
-        requests::call(&context, Request::get(resolved.path("/versions")), "retrieving job versions").await?;
+        requests::call(&context, Request::get(resolved.api_path("/versions")), "retrieving job versions").await?;
     let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
     let last_not_stopped = versions.into_iter().find(|version| version["Stop"] != true);
     // If no such version is retained, the stopped version is used.
     let mut job_to_start = match last_not_stopped {
         Some(version) => version,
-        None => requests::call(&context, Request::get(resolved.path("")), "querying job").await?,
+        None => requests::call(&context, Request::get(resolved.api_path("")), "querying job").await?,
     };
-    let request = Request::get(resolved.path("/submission")).query("version", job_to_start["Version"].to_string());
+    let request = Request::get(resolved.api_path("/submission")).query("version", job_to_start["Version"].to_string());
     let submission = context.client.call::<Value>(request).await.map(|response| response.value).unwrap_or_default();
     job_to_start["Stop"] = json!(false);
     let body = json!({ "Job": job_to_start, "Submission": submission });

@@ -9,12 +9,12 @@ use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
 use crate::hint;
-use crate::output::{Format, Output};
+use crate::output::{Format, OutputFlags};
 use crate::show::allocations;
 use crate::text;
 
-pub mod block;
 pub mod details;
+pub mod header;
 #[cfg(test)]
 mod tests;
 
@@ -36,7 +36,7 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// A job with the related data that its status shows.
@@ -68,7 +68,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(prefix: Option<&str>, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: Option<&str>, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     let args = Args { job: Vec::new(), all_allocs: false, evals: false, short: false, verbose, output };
     match prefix {
         None => show_all(&args, context).await,
@@ -77,7 +77,7 @@ pub async fn show_by_id(prefix: Option<&str>, verbose: bool, output: Output, con
 }
 
 async fn show_all(args: &Args, context: &Context) -> CommandResult {
-    let to_failure = |error: &nomadd_api::ApiError| Failure::request("querying jobs", error);
+    let to_failure = |error: &nomadd_api::ApiError| Failure::from_api_error("querying jobs", error);
     let response = context.client.call::<Value>(Request::get("/v1/jobs")).await.map_err(|error| to_failure(&error))?;
     let decode = |value: Value| serde_json::from_value::<Option<Vec<JobListStub>>>(value);
     if args.output.format == Some(Format::Name) {
@@ -112,10 +112,10 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
         print!("{}", args.output.render_with_omitted_fields(&value, |_| {})?.unwrap_or_default());
         return Ok(0);
     }
-    let to_failure = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
-    let job = resolved.client.call::<Job>(Request::get(resolved.path(""))).await.map_err(to_failure)?.value;
-    let page = hint::job_page(&resolved.id, &job.namespace);
-    println!("{}", block::format_header(&job, text::now()));
+    let to_failure = |error: nomadd_api::ApiError| Failure::from_api_error("querying job", &error);
+    let job = resolved.client.call::<Job>(Request::get(resolved.api_path(""))).await.map_err(to_failure)?.value;
+    let page = hint::job_ui_path(&resolved.id, &job.namespace);
+    println!("{}", header::format_header(&job, text::now()));
     if !args.short {
         let view = fetch_view(&resolved, job, args.all_allocs).await?;
         let options = details::Options { verbose: args.verbose, evaluations: args.evals || args.verbose };
@@ -128,12 +128,12 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
 /// Fetches the data related to a job.
 async fn fetch_view(resolved: &ResolvedJob, job: Job, all_allocations: bool) -> Result<JobView, Failure> {
     let to_failure = |resource: &'static str| {
-        move |error: nomadd_api::ApiError| Failure::request(&format!("querying job {resource}"), &error)
+        move |error: nomadd_api::ApiError| Failure::from_api_error(&format!("querying job {resource}"), &error)
     };
-    let get = |subpath: &str| Request::get(resolved.path(subpath));
+    let get = |subpath: &str| Request::get(resolved.api_path(subpath));
     let summary = resolved.client.call(get("/summary")).await.map_err(to_failure("summary"))?.value;
     let mut children = Vec::new();
-    if job.periodic.is_some() || block::is_parameterized(&job) {
+    if job.periodic.is_some() || header::is_parameterized(&job) {
         let prefix = format!("{}/", resolved.id);
         children = resolve::list_by_prefix(&resolved.client, &prefix).await?;
         children.retain(|child| *child.parent_id == *resolved.id);
@@ -169,8 +169,8 @@ async fn fetch_view(resolved: &ResolvedJob, job: Job, all_allocations: bool) -> 
 
 /// Fetches the same data as raw JSON, for `-json` and `-t`.
 async fn fetch_raw_view(resolved: &ResolvedJob, all_allocations: bool) -> Result<Value, Failure> {
-    let to_failure = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
-    let get = |subpath: &str| Request::get(resolved.path(subpath));
+    let to_failure = |error: nomadd_api::ApiError| Failure::from_api_error("querying job", &error);
+    let get = |subpath: &str| Request::get(resolved.api_path(subpath));
     let all_param = if all_allocations { "true" } else { "" };
     let summary = resolved.client.call::<Value>(get("/summary")).await.map_err(to_failure)?.value;
     let result = resolved.client.call::<Value>(get("/allocations").query("all", all_param)).await;

@@ -73,13 +73,13 @@ async fn stop(args: &Args, prefix: &str, resolved: &ResolvedJob, context: &Conte
     }
     let flag = |enabled: bool| if enabled { "true" } else { "" };
     let priority = if args.eval_priority == 0 { String::new() } else { args.eval_priority.to_string() };
-    let request = Request::delete(resolved.path(""))
+    let request = Request::delete(resolved.api_path(""))
         .query("purge", flag(args.purge))
         .query("global", flag(args.global))
         .query("no_shutdown_delay", flag(args.no_shutdown_delay))
         .query("eval_priority", priority);
     let response = context.client.call::<JobDeregisterResponse>(request).await;
-    let response = response.map_err(|error| Failure::request("deregistering job", &error))?.value;
+    let response = response.map_err(|error| Failure::from_api_error("deregistering job", &error))?.value;
     if response.eval_id.is_none() {
         // Periodic and parameterized jobs have nothing to evaluate.
         return Ok(0);
@@ -89,7 +89,11 @@ async fn stop(args: &Args, prefix: &str, resolved: &ResolvedJob, context: &Conte
         return Ok(0);
     }
     // Stopping cancels a running deployment, which is not a failure of this command.
-    monitor::watch_evaluation(&context, &response.eval_id.to_string(), IdLength::from_verbose(args.verbose))
-        .await
-        .map(|_| 0)
+    monitor::follow_evaluation_with_result(
+        &context,
+        &response.eval_id.to_string(),
+        IdLength::from_verbose(args.verbose),
+    )
+    .await
+    .map(|_| 0)
 }

@@ -1,7 +1,7 @@
 //! `job validate`: validates a job file on the servers, or locally with the same rules if none responds.
 
 use nomadd_admission::{
-    AdmissionContext, BuiltinDriverValidator, ClusterLookup, Limits, admit, error_text, warning_text,
+    AdmissionContext, BuiltinDriverValidator, ClusterLookup, Limits, admit, format_errors, warning_text,
 };
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{JobValidateRequest, JobValidateResponse, Namespace, NodePool, SchedulerConfiguration, spec};
@@ -30,7 +30,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let file = jobfile::read(path, &args.file).await?;
     let context = file.request_context(&context);
     print_file_warnings(&file.warnings);
-    let to_failure = |error: &ApiError| Failure::request("validating job", error);
+    let to_failure = |error: &ApiError| Failure::from_api_error("validating job", error);
     let body = JobValidateRequest { job: Some(file.job.clone()), ..JobValidateRequest::default() };
     let request = Request::put("/v1/validate/job").json(&body).map_err(|error| to_failure(&error))?;
     let response = match context.client.call::<JobValidateResponse>(request).await {
@@ -39,7 +39,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Err(_) => {
             let note =
                 "No agent is available: the job was validated locally, without the checks that depend on the cluster.";
-            println!("{}\n", context.paint("1;33", note));
+            println!("{}\n", context.with_ansi_style("1;33", note));
             validate_locally(file.job.clone(), &context)
         }
     };
@@ -49,7 +49,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Err(Failure::new(message));
     }
     print_server_warnings(&response.warnings, &context);
-    println!("{}", context.paint("1;32", "Job validation successful"));
+    println!("{}", context.with_ansi_style("1;32", "Job validation successful"));
     Ok(0)
 }
 
@@ -89,7 +89,7 @@ fn validate_locally(job: spec::Job, context: &Context) -> JobValidateResponse {
     };
     JobValidateResponse {
         driver_config_validated: true,
-        error: error_text(&errors),
+        error: format_errors(&errors),
         validation_errors: errors,
         warnings: warning_text(&warnings),
     }

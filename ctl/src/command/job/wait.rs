@@ -51,9 +51,9 @@ pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) 
     let (mut has_run, mut has_reread_allocations) = (false, false);
     loop {
         let request = Request::get(&allocations_path);
-        let to_failure = |error: &ApiError| Failure::request("reading allocations", error);
+        let to_failure = |error: &ApiError| Failure::from_api_error("reading allocations", error);
         let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, to_failure).await?;
-        let to_failure = |error: &ApiError| Failure::request("reading job", error);
+        let to_failure = |error: &ApiError| Failure::from_api_error("reading job", error);
         let job = retry::call::<Job>(context, Request::get(&path), to_failure).await?;
         let stubs = allocations.value.unwrap_or_default();
         if job.value.periodic.is_some() {
@@ -62,7 +62,7 @@ pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) 
         let mut known_outcome = job_outcome(&job.value, &stubs, register_index);
         if known_outcome == Some(JobOutcome::Succeeded) && super::requests::has_dependencies(&job.value) {
             let request = Request::get(format!("{path}/evaluations"));
-            let to_failure = |error: &ApiError| Failure::request("reading evaluations", error);
+            let to_failure = |error: &ApiError| Failure::from_api_error("reading evaluations", error);
             let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, to_failure).await?;
             known_outcome = dependency_outcome(&evaluations.value.unwrap_or_default(), register_index, &job.value);
             // Read the allocations again: an evaluation that completed since the last read may have placed more.
@@ -92,7 +92,7 @@ pub async fn wait_for_outcome(context: &Context, id: &str, register_index: u64) 
             continue;
         }
         let request = Request::get(path).query("index", index).query("wait", "10s");
-        let to_failure = |error: &ApiError| Failure::request("waiting for job", error);
+        let to_failure = |error: &ApiError| Failure::from_api_error("waiting for job", error);
         retry::call::<IgnoredAny>(context, request, to_failure).await?;
     }
 }

@@ -8,7 +8,7 @@ use super::requests;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::text::printable;
 
 /// Arguments of `job why`.
@@ -17,7 +17,7 @@ pub struct Args {
     /// Job ID or prefix
     job: Vec<String>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// The response of `/v1/why/job/ID`.
@@ -48,14 +48,14 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         Err(error) if error.is_not_found() => {
             return Err(Failure::new("Error explaining job: the servers do not support 'job why'; it requires nomadd"));
         }
-        Err(error) => return Err(Failure::request("explaining job", &error)),
+        Err(error) => return Err(Failure::from_api_error("explaining job", &error)),
     };
     if let Some(rendered) = args.output.render(&value)? {
         print!("{rendered}");
         return Ok(0);
     }
     let response: WhyResponse = serde_json::from_value(value)
-        .map_err(|error| Failure::request("explaining job", &nomadd_api::ApiError::Decode(error)))?;
+        .map_err(|error| Failure::from_api_error("explaining job", &nomadd_api::ApiError::Decode(error)))?;
     println!("{}", format_explanations(&resolved.id, &response, &context));
     Ok(0)
 }

@@ -34,7 +34,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
     let (key, client) = (super::normalize_key(&args.key), &context.client);
-    let to_failure = |error| Failure::request("reading the key-value store", &error);
+    let to_failure = |error| Failure::from_api_error("reading the key-value store", &error);
     if args.keys {
         let separator = args.separator.as_deref().unwrap_or(if args.recurse { "" } else { "/" });
         client.kv_keys(key, separator).await.map_err(to_failure)?.iter().for_each(|key| println!("{}", printable(key)));

@@ -27,7 +27,7 @@ impl CasArgs {
 
 /// Arguments of `kv put`.
 #[derive(Debug, clap::Args)]
-pub struct Put {
+pub struct PutArgs {
     /// The key
     key: String,
     /// The value, @FILE, or - for standard input
@@ -45,7 +45,7 @@ pub struct Put {
 
 /// Arguments of `kv delete`.
 #[derive(Debug, clap::Args)]
-pub struct Delete {
+pub struct DeleteArgs {
     /// The key, or with -recurse a prefix; / is everything
     key: String,
     /// Delete all keys with the prefix
@@ -55,7 +55,7 @@ pub struct Delete {
     check: CasArgs,
 }
 
-pub async fn put(args: Put, context: &Context) -> CommandResult {
+pub async fn put(args: PutArgs, context: &Context) -> CommandResult {
     let key = super::normalize_key(&args.key);
     if key.is_empty() {
         return Err(Failure::usage("The key is empty", "kv put"));
@@ -77,7 +77,7 @@ pub async fn put(args: Put, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-pub async fn delete(args: Delete, context: &Context) -> CommandResult {
+pub async fn delete(args: DeleteArgs, context: &Context) -> CommandResult {
     let key = super::normalize_key(&args.key);
     // An unset shell variable must not delete the whole store.
     if args.key.is_empty() || (key.is_empty() && !args.recurse) {
@@ -99,6 +99,6 @@ pub async fn apply(write: &KvWrite, context: &Context) -> Result<(), Failure> {
         Ok(false) => Err(Failure::new(format!(
             "Error! Did not write to {key}: CAS failed; 'kv get -detailed' shows the key's modify index"
         ))),
-        Err(error) => Err(Failure::request(&format!("writing key {key}"), &error)),
+        Err(error) => Err(Failure::from_api_error(&format!("writing key {key}"), &error)),
     }
 }

@@ -8,7 +8,7 @@ use nomadd_model::{Namespace, NamespaceCapabilities, NamespaceNodePoolConfigurat
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::specfile::{self, Fields};
+use crate::specfile::{self, SpecFields};
 
 /// Arguments of `namespace apply`.
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             }
             match args.json || specfile::is_api_json(&text) {
                 true => specfile::parse_api_json(&name, &text, Namespace::FIELDS)?,
-                false => from_fields(Fields::parse(&name, &text)?)?,
+                false => from_fields(SpecFields::parse(&name, &text)?)?,
             }
         }
         Err(error) if may_be_name && matches!(error.io_kind(), Some(ErrorKind::NotFound | ErrorKind::IsADirectory)) => {
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         }
         Err(error) => return Err(Failure::new(format!("Error reading {input}: {error}"))),
     };
-    let to_failure = |error: nomadd_api::ApiError| Failure::request("applying namespace", &error);
+    let to_failure = |error: nomadd_api::ApiError| Failure::from_api_error("applying namespace", &error);
     let request = Request::put("/v1/namespace").json(&namespace).map_err(to_failure)?;
     context.client.bytes(request).await.map_err(to_failure)?;
     println!("Successfully applied namespace {:?}!", namespace.name);
@@ -61,7 +61,7 @@ async fn from_name_and_flags(name: &str, args: &Args, context: &Context) -> Resu
     let mut namespace = match pending_response.await {
         Ok(response) => response.value,
         Err(error) if error.is_not_found() => Namespace { name: name.to_owned(), ..Namespace::default() },
-        Err(error) => return Err(Failure::request("looking up namespace", &error)),
+        Err(error) => return Err(Failure::from_api_error("looking up namespace", &error)),
     };
     if let Some(description) = &args.description {
         namespace.description.clone_from(description);
@@ -72,7 +72,7 @@ async fn from_name_and_flags(name: &str, args: &Args, context: &Context) -> Resu
     Ok(namespace)
 }
 
-fn from_fields(mut fields: Fields) -> Result<Namespace, Failure> {
+fn from_fields(mut fields: SpecFields) -> Result<Namespace, Failure> {
     let mut namespace = Namespace {
         name: fields.take_string("name")?.unwrap_or_default(),
         description: fields.take_string("description")?.unwrap_or_default(),
@@ -130,7 +130,7 @@ mod tests {
               allowed = ["arm*"]
             }
         "#;
-        let parse_spec = |text| from_fields(Fields::parse("team-b.hcl", text)?);
+        let parse_spec = |text| from_fields(SpecFields::parse("team-b.hcl", text)?);
         let namespace = parse_spec(text).unwrap_or_else(|failure| panic!("{}", failure.message));
         assert_eq!((namespace.name.as_str(), namespace.meta["owner"].as_str()), ("team-b", "bob"));
         assert_eq!(namespace.required_extra_claims["team"], "b");

@@ -19,7 +19,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let name = arguments::exactly_one(&args.name, "<namespace>", "namespace delete")?;
     let request = Request::delete(format!("/v1/namespace/{}", nomadd_api::encode_path_segment(name)));
     let response = context.client.bytes(request).await;
-    response.map_err(|error| Failure::request("deleting namespace", &error))?;
+    response.map_err(|error| Failure::from_api_error("deleting namespace", &error))?;
     println!("Successfully deleted namespace {name:?}!");
     Ok(0)
 }

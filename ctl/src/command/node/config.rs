@@ -28,12 +28,12 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             .addresses
             .iter()
             .fold(Request::put("/v1/agent/servers"), |request, address| request.query("address", address));
-        context.client.bytes(request).await.map_err(|error| Failure::request("updating server list", &error))?;
+        context.client.bytes(request).await.map_err(|error| Failure::from_api_error("updating server list", &error))?;
         return Ok(0);
     }
     if args.servers {
         let response = context.client.call::<Option<Vec<String>>>(Request::get("/v1/agent/servers")).await;
-        let servers = response.map_err(|error| Failure::request("querying server list", &error))?.value;
+        let servers = response.map_err(|error| Failure::from_api_error("querying server list", &error))?.value;
         servers.unwrap_or_default().iter().for_each(|server| println!("{server}"));
         return Ok(0);
     }

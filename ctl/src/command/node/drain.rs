@@ -70,7 +70,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let deadline = drain_deadline(&args)?;
     let id =
         eligibility::resolve_node(&args.node, args.local_node, "node drain", "toggling drain mode", &context).await?;
-    let to_failure = |error: ApiError| Failure::request("toggling drain mode", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("toggling drain mode", &error);
     let response = context.client.call::<Node>(Request::get(format!("/v1/node/{id}"))).await.map_err(to_failure)?;
     let node = response.value;
     let system_jobs = if args.ignore_system { SystemJobs::Ignore } else { SystemJobs::WaitFor };
@@ -80,7 +80,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
             return Ok(0);
         }
         monitor::print_timestamped(&format!("Monitoring node {id:?}: Ctrl-C to detach monitoring"));
-        return monitor::watch(&id, system_jobs, &context).await;
+        return monitor::follow_drain(&id, system_jobs, &context).await;
     }
     // A full node ID is unambiguous and needs no confirmation.
     let is_confirmed =
@@ -95,7 +95,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let drain_spec = args.enable.then_some(DrainSpec { deadline, ignore_system_jobs: args.ignore_system });
     let meta = drain_meta(&args, &node);
     let body = NodeUpdateDrainRequest { drain_spec, mark_eligible: !args.keep_ineligible, meta, node_id: id.clone() };
-    let to_failure = |error: ApiError| Failure::request("updating drain specification", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("updating drain specification", &error);
     let request = Request::put(format!("/v1/node/{id}/drain")).json(&body).map_err(to_failure)?;
     let initial_allocations = monitor::list_allocations(&id, &context).await?;
     context.client.bytes(request).await.map_err(to_failure)?;
@@ -105,7 +105,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     }
     monitor::print_timestamped("Ctrl-C to stop monitoring: will not cancel the node drain");
     monitor::print_timestamped(&format!("Node {id:?} drain strategy set"));
-    monitor::watch_from(initial_allocations, &id, system_jobs, &context).await
+    monitor::follow_drain_from(initial_allocations, &id, system_jobs, &context).await
 }
 
 fn usage_error<T>(text: &str) -> Result<T, Failure> {

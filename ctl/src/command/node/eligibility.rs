@@ -36,7 +36,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         false => ("ineligible", "ineligible for scheduling"),
     };
     let body = NodeUpdateEligibilityRequest { eligibility: eligibility.to_owned(), node_id: id.clone() };
-    let to_failure = |error: ApiError| Failure::request("updating scheduling eligibility", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("updating scheduling eligibility", &error);
     let request = Request::put(format!("/v1/node/{id}/eligibility")).json(&body).map_err(to_failure)?;
     context.client.bytes(request).await.map_err(to_failure)?;
     println!("Node {id:?} scheduling eligibility set: {text}");

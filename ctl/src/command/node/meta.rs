@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::command::find;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::KeyValueBlock;
 use crate::text::IdLength;
 
@@ -42,7 +42,7 @@ pub struct Read {
     #[arg(long, value_name = "ID")]
     node_id: Option<String>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 impl Meta {
@@ -76,7 +76,7 @@ async fn apply(args: Apply, context: &Context) -> CommandResult {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         meta.insert(key, value.into());
     }
-    let to_failure = |error: ApiError| Failure::request("applying dynamic node metadata", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("applying dynamic node metadata", &error);
     let request = Request::post("/v1/client/metadata").query("node_id", &id);
     let request = request.json(&json!({ "NodeID": id, "Meta": meta })).map_err(to_failure)?;
     context.client.bytes(request).await.map_err(to_failure)?;
@@ -87,7 +87,7 @@ async fn read(args: Read, context: &Context) -> CommandResult {
     let id = resolve_node_id(args.node_id.as_ref(), context).await?;
     let request = Request::get("/v1/client/metadata").query("node_id", id);
     let response = context.client.call::<Value>(request).await;
-    let value = response.map_err(|error| Failure::request("reading dynamic node metadata", &error))?.value;
+    let value = response.map_err(|error| Failure::from_api_error("reading dynamic node metadata", &error))?.value;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);

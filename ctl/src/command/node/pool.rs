@@ -15,7 +15,7 @@ use crate::command::page::{self, PageFlags};
 use crate::command::{arguments, job};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::{IdLength, or_none};
 
@@ -52,7 +52,7 @@ pub struct ShowArgs {
     #[command(flatten)]
     page: PageFlags,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Arguments of `node pool list`.
@@ -64,7 +64,7 @@ pub struct List {
     #[command(flatten)]
     page: PageFlags,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 impl Pool {
@@ -83,7 +83,7 @@ impl Pool {
 }
 
 /// Shows one pool, for the top-level `status` command.
-pub async fn show_info(name: &str, output: Output, context: &Context) -> CommandResult {
+pub async fn show_info(name: &str, output: OutputFlags, context: &Context) -> CommandResult {
     show_one(
         ShowArgs {
             pool: vec![name.to_owned()],
@@ -102,7 +102,7 @@ pub async fn show_info(name: &str, output: Output, context: &Context) -> Command
 async fn show_all(args: List, context: &Context) -> CommandResult {
     let request = args.page.apply_to(Request::get("/v1/node/pools").query("filter", &args.filter));
     let response = context.client.call::<Value>(request).await;
-    let response = response.map_err(|error| Failure::request("querying node pools", &error))?;
+    let response = response.map_err(|error| Failure::from_api_error("querying node pools", &error))?;
     let (value, next_token) = (response.value, response.meta.next_token);
     if let Some(text) = args.output.render_with_omitted_fields(&value, NodePool::complete)? {
         print!("{text}");
@@ -137,7 +137,7 @@ async fn show_one(
     let (value, next_token) = match context.client.call::<Value>(request).await {
         Ok(response) => (response.value, response.meta.next_token),
         Err(error) if error.is_not_found() => return Err(Failure::new(format!("Node pool {name:?} not found"))),
-        Err(error) => return Err(Failure::request("querying node pool", &error)),
+        Err(error) => return Err(Failure::from_api_error("querying node pool", &error)),
     };
     match args.output.render(&value)? {
         Some(text) => print!("{text}"),
@@ -157,7 +157,8 @@ async fn show_one(
 }
 
 fn decode<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
-    serde_json::from_value(value).map_err(|error| Failure::request("querying node pools", &ApiError::Decode(error)))
+    serde_json::from_value(value)
+        .map_err(|error| Failure::from_api_error("querying node pools", &ApiError::Decode(error)))
 }
 
 fn format_info(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {

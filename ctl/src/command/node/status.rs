@@ -12,12 +12,12 @@ use crate::command::page::{self, PageFlags};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::hint;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::show::allocations::sort_json_newest_first;
 use crate::text::{self, IdLength};
 
-pub mod block;
 pub mod details;
+pub mod header;
 
 /// Arguments of `node status`.
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,7 @@ pub struct Args {
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// A node with the related data that its status shows.
@@ -80,7 +80,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(prefix: &str, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     let args = Args {
         node: Vec::new(),
         local_node: false,
@@ -101,7 +101,7 @@ async fn show_all(args: &Args, context: &Context) -> CommandResult {
     let request =
         Request::get("/v1/nodes").query("os", if args.os { "true" } else { "" }).query("filter", &args.filter);
     let request = args.page.apply_to(request);
-    let to_failure = |error: &ApiError| Failure::request("querying node status", error);
+    let to_failure = |error: &ApiError| Failure::from_api_error("querying node status", error);
     let mut response = context.client.call::<Value>(request).await.map_err(|error| to_failure(&error))?;
     sort_json_newest_first(&mut response.value);
     if let Some(text) = args.output.render(&response.value)? {
@@ -161,7 +161,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult
     let id_length = IdLength::from_verbose(args.verbose);
     let stub = find::node(context, prefix, id_length, "querying node info", "prefix").await?;
     let id = stub.id.to_string();
-    let to_failure = |error: ApiError| Failure::request("querying node info", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying node info", &error);
     let value = context.client.call::<Value>(Request::get(format!("/v1/node/{id}"))).await.map_err(to_failure)?.value;
     if let Some(text) = args.output.render_with_omitted_fields(&value, Node::complete)? {
         print!("{text}");
@@ -200,7 +200,7 @@ async fn fetch_allocations(client: &Client, id: &str) -> Result<Vec<AllocationLi
     let response = client.call::<Option<Vec<AllocationListStub>>>(
         Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*"),
     );
-    let response = response.await.map_err(|error| Failure::request("querying node allocations", &error))?;
+    let response = response.await.map_err(|error| Failure::from_api_error("querying node allocations", &error))?;
     let mut stubs = response.value.unwrap_or_default();
     stubs.sort_by_key(|stub| std::cmp::Reverse((stub.create_index, stub.create_time)));
     Ok(stubs)

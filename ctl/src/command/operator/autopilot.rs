@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 
 /// The `operator autopilot` subcommands.
@@ -49,7 +49,7 @@ async fn set_config(args: SetArgs, context: &Context) -> CommandResult {
         server_stabilization_time,
     } = args;
     let path = "/v1/operator/autopilot/configuration";
-    let to_failure = |error: &ApiError| Failure::request("querying Autopilot configuration", error);
+    let to_failure = |error: &ApiError| Failure::from_api_error("querying Autopilot configuration", error);
     let mut config = context.client.call::<Value>(Request::get(path)).await.map_err(|error| to_failure(&error))?.value;
     let changes = [
         ("CleanupDeadServers", cleanup_dead_servers.map(Value::from)),
@@ -66,7 +66,7 @@ async fn set_config(args: SetArgs, context: &Context) -> CommandResult {
     let index = config["ModifyIndex"].as_u64().unwrap_or_default().to_string();
     let request = Request::put(path).query("cas", &index).json(&config).map_err(|error| to_failure(&error))?;
     let result = context.client.call::<bool>(request).await;
-    if result.map_err(|error| Failure::request("setting Autopilot configuration", &error))?.value {
+    if result.map_err(|error| Failure::from_api_error("setting Autopilot configuration", &error))?.value {
         println!("Configuration updated!");
         Ok(0)
     } else {
@@ -78,7 +78,7 @@ async fn set_config(args: SetArgs, context: &Context) -> CommandResult {
 #[derive(Debug, clap::Args)]
 pub struct GetArgs {
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// The keys of the configuration in Nomad's order.
@@ -106,7 +106,7 @@ impl Autopilot {
             Ok(response) => (response.value, 0),
             Err(error) => match unhealthy_report(&error) {
                 Some(health) => (health, 1),
-                None => return Err(Failure::request("querying Autopilot configuration", &error)),
+                None => return Err(Failure::from_api_error("querying Autopilot configuration", &error)),
             },
         };
         match args.output.render(&value)? {

@@ -89,7 +89,7 @@ pub async fn run(mut args: Args, context: Context) -> CommandResult {
     let mut client = context.client.clone();
     let namespace = if client.namespace.is_empty() { "*".to_owned() } else { std::mem::take(&mut client.namespace) };
     let agent_info = client.call::<Value>(Request::get("/v1/agent/self")).await;
-    let agent_info = agent_info.map_err(|error| Failure::request("querying agent", &error))?.value;
+    let agent_info = agent_info.map_err(|error| Failure::from_api_error("querying agent", &error))?.value;
     // Without a leader every consistent read would time out, while stale reads mostly succeed.
     if !args.stale && !has_leader(&client).await {
         println!("There is no leader: the captured data may be outdated, as with -stale\n");

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::specfile;
 use crate::table::Table;
 use crate::text::{self, IdLength};
@@ -53,7 +53,7 @@ pub struct List {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Arguments of `operator root keyring remove`.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::command::alloc::stream::{self, Destination};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 
 /// Arguments of `operator metrics`.
 #[derive(Debug, clap::Args)]
@@ -21,12 +21,12 @@ pub struct Args {
     #[arg(long = "format", value_name = "FORMAT", default_value = "", hide_default_value = true)]
     metrics_format: String,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("querying metrics", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying metrics", &error);
     if args.output.is_machine_readable() {
         let value = context.client.call::<Value>(Request::get("/v1/metrics")).await.map_err(to_failure)?.value;
         print!("{}", args.output.render(&value)?.unwrap_or_default());

@@ -6,7 +6,7 @@ use nomadd_model::{RaftConfiguration, RaftServer};
 
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 
 /// The `operator raft` subcommands.
@@ -27,7 +27,7 @@ pub struct List {
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// The flags that select a peer.
@@ -94,7 +94,7 @@ async fn remove(args: Peer, context: &Context) -> CommandResult {
     let (name, value) = peer_parameter(&args, "operator raft remove-peer")?;
     let request = Request::delete("/v1/operator/raft/peer").query(name, value);
     let result = context.client.bytes(request).await;
-    result.map_err(|error| Failure::request("removing raft peer", &error))?;
+    result.map_err(|error| Failure::from_api_error("removing raft peer", &error))?;
     println!("Removed peer with {name} {value:?}");
     Ok(0)
 }
@@ -103,7 +103,7 @@ async fn transfer(args: Peer, context: &Context) -> CommandResult {
     let (name, value) = peer_parameter(&args, "operator raft transfer-leadership")?;
     let request = Request::put("/v1/operator/raft/transfer-leadership").query(name, value);
     let result = context.client.bytes(request).await;
-    result.map_err(|error| Failure::request("transferring leadership", &error))?;
+    result.map_err(|error| Failure::from_api_error("transferring leadership", &error))?;
     println!("Transferred leadership to peer with {name} {value:?}");
     Ok(0)
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::KeyValueBlock;
 
 /// The `operator scheduler` subcommands.
@@ -23,7 +23,7 @@ pub enum Scheduler {
 #[derive(Debug, clap::Args)]
 pub struct GetArgs {
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Arguments of `operator scheduler set-config`.
@@ -74,7 +74,7 @@ impl Scheduler {
 }
 
 async fn get_config(args: GetArgs, context: &Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("querying scheduler configuration", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying scheduler configuration", &error);
     let start = std::time::Instant::now();
     let nomadd_api::ApiResponse { mut value, meta } =
         context.client.call::<Value>(Request::get(PATH)).await.map_err(to_failure)?;
@@ -113,12 +113,12 @@ async fn set_config(args: SetArgs, context: &Context) -> CommandResult {
     if let Some(algorithm) = args.scheduler_algorithm.as_deref().filter(|name| !matches!(*name, "binpack" | "spread")) {
         return Err(Failure::new(format!("Invalid scheduler algorithm {algorithm:?}: binpack or spread is expected")));
     }
-    let to_failure = |error: ApiError| Failure::request("querying scheduler configuration", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying scheduler configuration", &error);
     let found = context.client.call::<SchedulerConfigurationResponse>(Request::get(PATH)).await.map_err(to_failure)?;
     let mut config = found.value.scheduler_config.unwrap_or_default();
     let index = args.check_index.unwrap_or(config.modify_index);
     apply_flags(&mut config, &args);
-    let to_failure = |error: ApiError| Failure::request("setting scheduler configuration", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("setting scheduler configuration", &error);
     // Check-and-set prevents concurrent updates from overwriting each other.
     let request = Request::put(PATH).query("cas", index).json(&config).map_err(to_failure)?;
     let response = context.client.call::<SchedulerSetConfigurationResponse>(request).await.map_err(to_failure)?.value;

@@ -29,7 +29,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let request =
         Request::put("/v1/agent/force-leave").query("node", name).query("prune", if args.prune { "true" } else { "" });
     let response = context.client.bytes(request).await;
-    response.map_err(|error| Failure::request(&format!("force-leaving server {name}"), &error))?;
+    response.map_err(|error| Failure::from_api_error(&format!("force-leaving server {name}"), &error))?;
     // As in Nomad this is not a failure, because scripts may repeat the command.
     if is_unknown {
         eprintln!("No server is named {name:?}, so nothing was done; 'nomadctl server members' lists the names");

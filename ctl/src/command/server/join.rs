@@ -23,7 +23,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         .iter()
         .fold(Request::put("/v1/agent/join"), |request, address| request.query("address", address));
     let response = context.client.call::<Value>(request).await;
-    let response = response.map_err(|error| Failure::request("joining", &error))?.value;
+    let response = response.map_err(|error| Failure::from_api_error("joining", &error))?.value;
     if let Some(error) = response["error"].as_str().filter(|error| !error.is_empty()) {
         return Err(Failure::new(format!("Error joining: {error}")));
     }

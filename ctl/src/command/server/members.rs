@@ -8,7 +8,7 @@ use nomadd_model::{AgentMember, ServerMembers};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
 use crate::hint;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 
 /// Arguments of `server members`.
@@ -21,12 +21,12 @@ pub struct Args {
     #[arg(long)]
     detailed: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Runs the command.
 pub async fn run(args: Args, context: Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("querying servers", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("querying servers", &error);
     let response = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await.map_err(to_failure)?;
     let mut members = response.value.members;
     members.sort_by(|a, b| (tag(a, "region"), &a.name).cmp(&(tag(b, "region"), &b.name)));

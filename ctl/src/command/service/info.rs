@@ -9,7 +9,7 @@ use crate::command::page::{self, PageFlags};
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::{KeyValueBlock, Table};
 use crate::text::IdLength;
 
@@ -30,11 +30,11 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 fn to_failure(error: ApiError) -> Failure {
-    Failure::request("listing service registrations", &error)
+    Failure::from_api_error("listing service registrations", &error)
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
@@ -44,7 +44,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     let response = context.client.service(name, args.provider, &options).await.map_err(to_failure)?;
     let mut instances = response.value;
     instances.sort_by(|a, b| a.job_id.cmp(&b.job_id));
-    if !args.output.print(&instances)? {
+    if !args.output.print_if_formatted(&instances)? {
         if instances.is_empty() {
             println!("No service registrations found");
         } else if args.verbose {

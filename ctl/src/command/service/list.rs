@@ -9,7 +9,7 @@ use nomadd_model::{CheckState, Provider, ServiceDetail};
 use crate::command::find;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 
 /// The number of services whose instances are fetched concurrently.
@@ -22,13 +22,13 @@ pub struct Args {
     #[arg(long, value_name = "PROVIDER")]
     provider: Option<Provider>,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 pub async fn run(args: Args, context: &Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("listing service registrations", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("listing service registrations", &error);
     let namespaces = context.client.services(args.provider).await.map_err(to_failure)?;
-    if args.output.print(&namespaces)? {
+    if args.output.print_if_formatted(&namespaces)? {
         return Ok(0);
     }
     let names: BTreeSet<(&str, &str)> = namespaces

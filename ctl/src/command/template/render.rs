@@ -69,10 +69,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         let rendered = match render(&request, &mut source).await {
             Ok(rendered) => rendered,
             Err(error) if last_printed.is_none() => {
-                return Err(Failure::request("reading the template's data", &error));
+                return Err(Failure::from_api_error("reading the template's data", &error));
             }
             Err(error) => {
-                eprintln!("{}", Failure::request("reading the template's data", &error).message);
+                eprintln!("{}", Failure::from_api_error("reading the template's data", &error).message);
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -118,7 +118,7 @@ async fn render(request: &Request, source: &mut ApiDataSource<'_>) -> Result<Ren
         if passes == MAX_PASSES || !matches!(rendered.output, Ok(None)) {
             return Ok(rendered);
         }
-        for key in &rendered.data_keys {
+        for key in &rendered.subscription_keys {
             if !inputs.data.contains_key(key) {
                 inputs.data.insert(key.clone(), source.fetch(key).await?.into());
             }

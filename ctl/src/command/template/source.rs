@@ -8,8 +8,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use nomadd_api::{ApiError, Client, Request, encode_path_segment};
 use nomadd_model::{
-    CatalogNode, DataKey, DataValue, Node, NodeListStub, NodeStatus, ServiceDetail, ServiceInstance,
-    ServiceRegistrationListStub, ServiceRegistrationStub,
+    CatalogNode, Node, NodeListStub, NodeStatus, ServiceDetail, ServiceInstance, ServiceRegistrationListStub,
+    ServiceRegistrationStub, SubscriptionKey, SubscriptionValue,
 };
 use serde::de::DeserializeOwned;
 
@@ -56,42 +56,46 @@ impl<'a> ApiDataSource<'a> {
         }
     }
 
-    pub async fn fetch(&mut self, key: &DataKey) -> Result<DataValue, ApiError> {
-        let mut value = DataValue::default();
+    pub async fn fetch(&mut self, key: &SubscriptionKey) -> Result<SubscriptionValue, ApiError> {
+        let mut value = SubscriptionValue::default();
         match key {
-            DataKey::ConsulService { name } => {
+            SubscriptionKey::ConsulService { name } => {
                 value.instances = self.fetch_instances("consul", ALL_NAMESPACES, name).await?;
                 let node_ids: BTreeSet<_> = value.instances.iter().map(|instance| instance.node_id).collect();
                 value.nodes = self.fetch_nodes(|node| node_ids.contains(&node.id)).await?;
             }
-            DataKey::ConsulServices => value.services = self.fetch_services("consul", ALL_NAMESPACES).await?,
-            DataKey::ConsulCatalog => {
+            SubscriptionKey::ConsulServices => value.services = self.fetch_services("consul", ALL_NAMESPACES).await?,
+            SubscriptionKey::ConsulCatalog => {
                 (value.instances, value.nodes) = (self.fetch_catalog().await?, self.fetch_nodes(|_| true).await?)
             }
-            DataKey::NomadService { namespace, name } => {
+            SubscriptionKey::NomadService { namespace, name } => {
                 value.instances = self.fetch_instances("nomad", namespace, name).await?
             }
-            DataKey::NomadServices { namespace } => value.services = self.fetch_services("nomad", namespace).await?,
-            DataKey::Nodes => value.nodes = self.fetch_nodes(|_| true).await?,
-            DataKey::Node { name } => {
+            SubscriptionKey::NomadServices { namespace } => {
+                value.services = self.fetch_services("nomad", namespace).await?
+            }
+            SubscriptionKey::Nodes => value.nodes = self.fetch_nodes(|_| true).await?,
+            SubscriptionKey::Node { name } => {
                 value.nodes =
                     self.fetch_nodes(|node| node.name == *name || node.id.to_string() == name.as_str()).await?;
                 value.instances = self.fetch_catalog().await?;
                 value.instances.retain(|instance| value.nodes.first().is_some_and(|node| node.id == instance.node_id));
             }
-            DataKey::Variable { namespace, path } => {
+            SubscriptionKey::Variable { namespace, path } => {
                 let path = path.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/");
                 value.variable =
                     self.get(Request::get(format!("/v1/var/{path}")).query("namespace", namespace)).await?;
             }
-            DataKey::Kv { key } => value.entries = self.get(nomadd_api::kv_request(key)).await?.unwrap_or_default(),
-            DataKey::KvTree { prefix } => {
+            SubscriptionKey::Kv { key } => {
+                value.entries = self.get(nomadd_api::kv_request(key)).await?.unwrap_or_default()
+            }
+            SubscriptionKey::KvTree { prefix } => {
                 value.entries =
                     self.get(nomadd_api::kv_request(prefix).query("recurse", true)).await?.unwrap_or_default();
             }
             // These keys stand for the permissions of an ACL token or a workload, which no template function reads.
-            DataKey::Token { .. } | DataKey::Workload { .. } => {}
-            DataKey::Variables { namespace, prefix } => {
+            SubscriptionKey::Token { .. } | SubscriptionKey::Workload { .. } => {}
+            SubscriptionKey::Variables { namespace, prefix } => {
                 value.variables =
                     self.list(Request::get("/v1/vars").query("namespace", namespace).query("prefix", prefix)).await?;
             }

@@ -25,7 +25,8 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     let path = super::checked_path(arguments::exactly_one(&args.path, "<path>", "var get")?, context)?;
     let format = args.out.unwrap_or(if context.stdout_is_terminal { Format::Table } else { Format::Json });
     render::check_template(format == Format::GoTemplate, args.template.as_deref())?;
-    let found = context.client.variable(path).await.map_err(|error| Failure::request("retrieving variable", &error))?;
+    let found =
+        context.client.variable(path).await.map_err(|error| Failure::from_api_error("retrieving variable", &error))?;
     let variable = found.ok_or_else(|| Failure::new("Variable not found"))?;
     match &args.item {
         Some(key) => {

@@ -10,7 +10,7 @@ use crate::command::arguments;
 use crate::command::page::{self, PageFlags};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 use crate::text;
 
@@ -50,16 +50,18 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
     render::check_template(format == ListFormat::GoTemplate, args.template.as_deref())?;
     let options = ListOptions { prefix, filter: args.filter, ..args.page.options() };
     let response =
-        context.client.variables(&options).await.map_err(|error| Failure::request("retrieving vars", &error))?;
+        context.client.variables(&options).await.map_err(|error| Failure::from_api_error("retrieving vars", &error))?;
     let (variables, next_token) = (response.value, response.meta.next_token);
-    let json = Output { json: true, ..Output::default() };
+    let json = OutputFlags { json: true, ..OutputFlags::default() };
     match format {
-        ListFormat::GoTemplate => drop(Output { template: args.template, ..Output::default() }.print(&variables)?),
+        ListFormat::GoTemplate => {
+            OutputFlags { template: args.template, ..OutputFlags::default() }.print_if_formatted(&variables)?;
+        }
         // A script that paginates needs the token in the output.
         ListFormat::Json if options.per_page.is_some() => {
-            json.print(&json!({ "Data": variables, "QueryMeta": { "NextToken": next_token } }))?;
+            json.print_if_formatted(&json!({ "Data": variables, "QueryMeta": { "NextToken": next_token } }))?;
         }
-        ListFormat::Json => drop(json.print(&variables)?),
+        ListFormat::Json => drop(json.print_if_formatted(&variables)?),
         ListFormat::Table if variables.is_empty() => println!("No variables found"),
         ListFormat::Table => println!("{}", format_table(&variables)),
         ListFormat::Terse if context.namespace() == "*" => {

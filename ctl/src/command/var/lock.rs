@@ -121,7 +121,7 @@ async fn acquire<'a>(args: &Args, path: &'a str, context: &'a Context) -> Result
             Ok(WriteOutcome::Conflict(_)) if args.early_return => return Ok(None),
             Ok(WriteOutcome::Conflict(_)) => error_count = 0,
             Err(error) if error_count < args.max_retry && is_transient(&error) => error_count += 1,
-            Err(error) => return Err(Failure::request("acquiring the lock", &error)),
+            Err(error) => return Err(Failure::from_api_error("acquiring the lock", &error)),
         }
         sleep(args.backoff).await;
     }

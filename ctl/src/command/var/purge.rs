@@ -19,7 +19,9 @@ pub struct Args {
 pub async fn run(args: Args, context: &Context) -> CommandResult {
     let path = super::checked_path(arguments::exactly_one(&args.path, "<path>", "var purge")?, context)?;
     let result = context.client.delete_variable(path, args.check_index).await;
-    if let WriteOutcome::Conflict(current) = result.map_err(|error| Failure::request("purging variable", &error))? {
+    if let WriteOutcome::Conflict(current) =
+        result.map_err(|error| Failure::from_api_error("purging variable", &error))?
+    {
         return Err(super::conflict_failure(args.check_index, &current, ""));
     }
     println!("Successfully purged variable {path:?}!");

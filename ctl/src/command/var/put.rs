@@ -60,7 +60,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
         );
     }
     let result = context.client.put_variable(&variable, check_index).await;
-    let stored = match result.map_err(|error| Failure::request("creating variable", &error))? {
+    let stored = match result.map_err(|error| Failure::from_api_error("creating variable", &error))? {
         WriteOutcome::Applied(stored) => stored,
         WriteOutcome::Conflict(current) => return Err(super::conflict_failure(check_index, &current, "-force or ")),
     };

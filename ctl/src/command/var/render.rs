@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::KeyValueBlock;
 use crate::text;
 
@@ -41,7 +41,7 @@ pub fn check_template(wants_template: bool, template: Option<&str>) -> Result<()
 /// Prints a variable. The template is used for `Format::GoTemplate`.
 pub fn print(variable: &Variable, format: Format, template: Option<String>, context: &Context) -> Result<(), Failure> {
     match format {
-        Format::GoTemplate => drop(Output { template, ..Output::default() }.print(variable)?),
+        Format::GoTemplate => drop(OutputFlags { template, ..OutputFlags::default() }.print_if_formatted(variable)?),
         Format::Hcl => print!("{}", format_hcl(variable)),
         Format::Json => println!("{}", format_json(variable)),
         Format::None => {}

@@ -3,11 +3,11 @@
 use nomadd_model::{Redacted, Variable};
 
 use crate::failure::Failure;
-use crate::specfile::Fields;
+use crate::specfile::SpecFields;
 
 /// Parses a file. Of the fields that servers set, only the modify index is kept, for check-and-set.
 pub fn parse(name: &str, text: &str) -> Result<Variable, Failure> {
-    let mut fields = Fields::parse_keeping_number_text(name, text)?.with_api_names();
+    let mut fields = SpecFields::parse_keeping_number_text(name, text)?.accept_api_key_spelling();
     let variable = Variable {
         namespace: fields.take_string("namespace")?.unwrap_or_default().into(),
         path: fields.take_string("path")?.unwrap_or_default().into(),

@@ -6,7 +6,7 @@ use nomadd_model::TaskGroupHostVolumeClaim;
 use crate::command::{arguments, confirm, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 use crate::text::IdLength;
 
@@ -45,7 +45,7 @@ pub struct List {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 impl Claim {
@@ -62,7 +62,7 @@ async fn fetch_claims(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>
         .client
         .host_volume_claims()
         .await
-        .map_err(|error| Failure::request("listing task group host volume claims", &error))
+        .map_err(|error| Failure::from_api_error("listing task group host volume claims", &error))
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
@@ -73,7 +73,7 @@ async fn list(args: List, context: &Context) -> CommandResult {
             && matches_filter(&args.group, &claim.task_group_name)
             && matches_filter(&args.volume_name, &claim.volume_name)
     });
-    if !args.output.print(&claims)? {
+    if !args.output.print_if_formatted(&claims)? {
         match claims.is_empty() {
             true => println!("No task group host volume claims found"),
             false => println!("{}", format_table(&claims, IdLength::from_verbose(args.verbose))),
@@ -104,7 +104,7 @@ async fn delete(args: Delete, context: &Context) -> CommandResult {
         return Ok(0);
     }
     let result = find::with_namespace(context, &claim.namespace).client.delete_host_volume_claim(&claim.id).await;
-    result.map_err(|error| Failure::request("deleting claim", &error))?;
+    result.map_err(|error| Failure::from_api_error("deleting claim", &error))?;
     println!("Task group host volume claim {} successfully deleted", claim.id);
     Ok(0)
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use nomadd_api::ApiError;
 use nomadd_model::HostVolume;
 
-use super::spec::{self, Spec};
+use super::spec::{self, VolumeSpec};
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, suggested_command};
@@ -17,7 +17,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Arguments of `volume register`.
 #[derive(Debug, clap::Args)]
-pub struct Register {
+pub struct RegisterArgs {
     /// Volume specification file, or - for standard input
     file: Vec<String>,
     /// The ID of the host volume to update
@@ -30,9 +30,9 @@ pub struct Register {
 
 /// Arguments of `volume create`.
 #[derive(Debug, clap::Args)]
-pub struct Create {
+pub struct CreateArgs {
     #[command(flatten)]
-    source: Register,
+    source: RegisterArgs,
     /// Do not wait until a host volume is ready
     #[arg(long)]
     detach: bool,
@@ -42,20 +42,20 @@ pub struct Create {
 }
 
 /// Reads the specification. A volume without a namespace gets the command's namespace.
-fn load_spec(args: &Register, command: &str, context: &Context) -> Result<Spec, Failure> {
+fn load_spec(args: &RegisterArgs, command: &str, context: &Context) -> Result<VolumeSpec, Failure> {
     let (name, text) = specfile::read_spec(arguments::exactly_one(&args.file, "<input>", command)?)?;
     let mut spec = spec::parse(&name, &text)?;
     let (id, namespace) = match &mut spec {
-        Spec::Csi(_) if args.id.is_some() => {
+        VolumeSpec::Csi(_) if args.id.is_some() => {
             return Err(Failure::new("-id is for host volumes; a CSI volume has its id in the file"));
         }
-        Spec::Csi(volume) if volume.id.is_empty() => {
+        VolumeSpec::Csi(volume) if volume.id.is_empty() => {
             return Err(Failure::new(format!(
                 "Error parsing {name}: id is missing: jobs refer to a CSI volume by its id"
             )));
         }
-        Spec::Csi(volume) => (&mut volume.id, &mut volume.namespace),
-        Spec::Host(volume) => (&mut volume.id, &mut volume.namespace),
+        VolumeSpec::Csi(volume) => (&mut volume.id, &mut volume.namespace),
+        VolumeSpec::Host(volume) => (&mut volume.id, &mut volume.namespace),
     };
     match &args.id {
         Some(id_flag) if !id.is_empty() && id != id_flag => {
@@ -76,15 +76,15 @@ fn print_warnings(warnings: &str) {
     }
 }
 
-pub async fn register(args: Register, context: &Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("registering volume", &error);
+pub async fn register(args: RegisterArgs, context: &Context) -> CommandResult {
+    let to_failure = |error: ApiError| Failure::from_api_error("registering volume", &error);
     match load_spec(&args, "volume register", context)? {
-        Spec::Csi(volume) => {
+        VolumeSpec::Csi(volume) => {
             let id = volume.id.clone();
             print_warnings(&context.client.register_csi_volume(*volume).await.map_err(to_failure)?.warnings);
             println!("Volume {id:?} registered");
         }
-        Spec::Host(volume) => {
+        VolumeSpec::Host(volume) => {
             let response = context.client.register_host_volume(*volume).await.map_err(to_failure)?;
             print_warnings(&response.warnings);
             let volume = response.volume.unwrap_or_default();
@@ -94,10 +94,10 @@ pub async fn register(args: Register, context: &Context) -> CommandResult {
     Ok(0)
 }
 
-pub async fn create(args: Create, context: &Context) -> CommandResult {
-    let to_failure = |error: ApiError| Failure::request("creating volume", &error);
+pub async fn create(args: CreateArgs, context: &Context) -> CommandResult {
+    let to_failure = |error: ApiError| Failure::from_api_error("creating volume", &error);
     match load_spec(&args.source, "volume create", context)? {
-        Spec::Csi(volume) => {
+        VolumeSpec::Csi(volume) => {
             let response = context.client.create_csi_volume(*volume).await.map_err(to_failure)?;
             print_warnings(&response.warnings);
             for volume in response.volumes {
@@ -108,7 +108,7 @@ pub async fn create(args: Create, context: &Context) -> CommandResult {
                 );
             }
         }
-        Spec::Host(volume) => {
+        VolumeSpec::Host(volume) => {
             let response = context.client.create_host_volume(*volume).await.map_err(to_failure)?;
             print_warnings(&response.warnings);
             let volume = response.volume.unwrap_or_default();
@@ -132,7 +132,7 @@ async fn wait_until_ready(volume: &HostVolume, id_length: IdLength, context: &Co
     let (deadline, mut index) = (Instant::now() + READY_TIMEOUT, 0);
     loop {
         let response = context.client.host_volume(&volume.id, index).await;
-        let response = response.map_err(|error| Failure::request("monitoring volume", &error))?;
+        let response = response.map_err(|error| Failure::from_api_error("monitoring volume", &error))?;
         let state = response.value.state;
         if state == "ready" {
             monitor::print_heading(context, &format!("Volume {:?} ready", volume.name));

@@ -55,7 +55,7 @@ pub async fn delete(args: Delete, context: &Context) -> CommandResult {
         Kind::Csi if args.force => return Err(Failure::new("-force is for host volumes; add -type host")),
         Kind::Host if !args.secret.is_empty() => return Err(Failure::new("-secret is for CSI volumes")),
         Kind::Csi => {
-            let secrets = super::header_secrets(&args.secret)?;
+            let secrets = super::parse_header_secrets(&args.secret)?;
             (argument.to_owned(), context.client.delete_csi_volume(argument, &secrets).await)
         }
         Kind::Host if is_uuid(argument) => {
@@ -79,7 +79,7 @@ pub async fn delete(args: Delete, context: &Context) -> CommandResult {
             (volume.id, result)
         }
     };
-    result.map_err(|error| Failure::request("deleting volume", &error))?;
+    result.map_err(|error| Failure::from_api_error("deleting volume", &error))?;
     println!("Successfully deleted volume {id:?}!");
     Ok(0)
 }
@@ -97,7 +97,7 @@ pub async fn deregister(args: Deregister, context: &Context) -> CommandResult {
     }
     let result =
         find::with_namespace(context, &volume.namespace).client.deregister_csi_volume(&volume.id, args.force).await;
-    result.map_err(|error| Failure::request("deregistering volume", &error))?;
+    result.map_err(|error| Failure::from_api_error("deregistering volume", &error))?;
     println!("Successfully deregistered volume {:?}!", volume.id);
     Ok(0)
 }
@@ -116,6 +116,6 @@ pub async fn detach(args: Detach, context: &Context) -> CommandResult {
         .client
         .detach_csi_volume(&volume.id, &node_id, args.force)
         .await;
-    result.map_err(|error| Failure::request("detaching volume", &error))?;
+    result.map_err(|error| Failure::from_api_error("detaching volume", &error))?;
     Ok(0)
 }

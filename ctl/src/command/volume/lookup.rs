@@ -10,13 +10,17 @@ use crate::text::{IdLength, or_none};
 
 /// Lists the CSI volumes whose ID starts with a prefix.
 pub async fn csi_matches(prefix: &str, context: &Context) -> Result<Vec<CSIVolumeListStub>, Failure> {
-    context.client.csi_volumes(prefix, "").await.map_err(|error| Failure::request("querying CSI volumes", &error))
+    context
+        .client
+        .csi_volumes(prefix, "")
+        .await
+        .map_err(|error| Failure::from_api_error("querying CSI volumes", &error))
 }
 
 /// Lists the host volumes whose ID or name starts with a prefix.
 pub async fn host_matches(prefix: &str, context: &Context) -> Result<Vec<HostVolumeStub>, Failure> {
     let result = context.client.host_volumes("", "").await;
-    let mut found = result.map_err(|error| Failure::request("listing host volumes", &error))?;
+    let mut found = result.map_err(|error| Failure::from_api_error("listing host volumes", &error))?;
     found.retain(|volume| volume.id.starts_with(prefix) || volume.name.starts_with(prefix));
     Ok(found)
 }

@@ -95,7 +95,10 @@ async fn create(args: Create, context: &Context) -> CommandResult {
         ..CSISnapshot::default()
     };
     let result = context.client.create_csi_snapshot(snapshot).await;
-    println!("{}", format_table(&result.map_err(|error| Failure::request("snapshotting volume", &error))?.snapshots));
+    println!(
+        "{}",
+        format_table(&result.map_err(|error| Failure::from_api_error("snapshotting volume", &error))?.snapshots)
+    );
     Ok(0)
 }
 
@@ -106,16 +109,16 @@ async fn delete(args: Delete, context: &Context) -> CommandResult {
             "volume snapshot delete",
         ));
     };
-    let result = context.client.delete_csi_snapshot(plugin_id, id, &super::header_secrets(&args.secret)?).await;
-    result.map_err(|error| Failure::request("deleting snapshot", &error))?;
+    let result = context.client.delete_csi_snapshot(plugin_id, id, &super::parse_header_secrets(&args.secret)?).await;
+    result.map_err(|error| Failure::from_api_error("deleting snapshot", &error))?;
     Ok(0)
 }
 
 async fn list(args: List, context: &Context) -> CommandResult {
-    let secrets = super::header_secrets(&args.secret)?;
+    let secrets = super::parse_header_secrets(&args.secret)?;
     let plugin = plugin::resolve(&args.plugin, context).await?;
     let response = context.client.csi_snapshots(&plugin.id, &secrets, &args.page.options()).await;
-    let response = response.map_err(|error| Failure::request("querying CSI snapshots", &error))?;
+    let response = response.map_err(|error| Failure::from_api_error("querying CSI snapshots", &error))?;
     println!(
         "{}",
         if response.snapshots.is_empty() { "No snapshots found".to_owned() } else { format_table(&response.snapshots) }

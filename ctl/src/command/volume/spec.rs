@@ -10,7 +10,7 @@ use nomadd_model::{
 };
 
 use crate::failure::Failure;
-use crate::specfile::Fields;
+use crate::specfile::SpecFields;
 
 const ATTACHMENT_MODES: &[&str] = &["file-system", "block-device"];
 const CSI_ACCESS_MODES: &[&str] = &[
@@ -25,33 +25,33 @@ const HOST_ACCESS_MODES: &[&str] =
 
 /// A parsed volume specification.
 #[derive(Debug, PartialEq)]
-pub enum Spec {
+pub enum VolumeSpec {
     Csi(Box<CSIVolume>),
     Host(Box<HostVolume>),
 }
 
 /// Parses a file. What depends on the cluster, or on whether the volume is created or registered, is left to the servers.
-pub fn parse(name: &str, text: &str) -> Result<Spec, Failure> {
-    let mut fields = Fields::parse_keeping_number_text(name, text)?;
+pub fn parse(name: &str, text: &str) -> Result<VolumeSpec, Failure> {
+    let mut fields = SpecFields::parse_keeping_number_text(name, text)?;
     let spec = match fields.take_choice("type", &["csi", "host"])?.as_deref() {
-        Some("csi") => Spec::Csi(Box::new(parse_csi_volume(&mut fields)?)),
-        Some(_) => Spec::Host(Box::new(parse_host_volume(&mut fields)?)),
+        Some("csi") => VolumeSpec::Csi(Box::new(parse_csi_volume(&mut fields)?)),
+        Some(_) => VolumeSpec::Host(Box::new(parse_host_volume(&mut fields)?)),
         None => return Err(fields.missing_key_failure("type", "set type = \"csi\" or type = \"host\"")),
     };
     fields.reject_unknown_keys()?;
     Ok(spec)
 }
 
-fn string_or_default(fields: &mut Fields, key: &'static str) -> Result<String, Failure> {
+fn string_or_default(fields: &mut SpecFields, key: &'static str) -> Result<String, Failure> {
     Ok(fields.take_string(key)?.unwrap_or_default())
 }
 
-fn capacity_field(fields: &mut Fields, key: &'static str) -> Result<i64, Failure> {
+fn capacity_field(fields: &mut SpecFields, key: &'static str) -> Result<i64, Failure> {
     Ok(fields.take_parsed(key, "a size such as \"10GiB\" or \"500MB\"", parse_capacity)?.unwrap_or_default())
 }
 
 /// Parses the access mode and the attachment mode of a block, which must have both or neither.
-fn parse_modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(String, String)>, Failure> {
+fn parse_modes(fields: &mut SpecFields, access_modes: &[&str]) -> Result<Option<(String, String)>, Failure> {
     const HINT: &str = "access_mode and attachment_mode must be set together";
     match (fields.take_choice("access_mode", access_modes)?, fields.take_choice("attachment_mode", ATTACHMENT_MODES)?) {
         (Some(access), Some(attachment)) => Ok(Some((access, attachment))),
@@ -62,7 +62,7 @@ fn parse_modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(Str
 }
 
 /// Parses the `capability` blocks. Files from before Nomad 1.1 have one pair of modes at the top level instead.
-fn parse_capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
+fn parse_capabilities(fields: &mut SpecFields, access_modes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
     let mut pairs = Vec::from_iter(parse_modes(fields, access_modes)?);
     for mut block in fields.take_blocks("capability")? {
         let pair = parse_modes(&mut block, access_modes)?;
@@ -77,7 +77,7 @@ fn parse_capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<
     Ok(pairs)
 }
 
-fn parse_csi_volume(fields: &mut Fields) -> Result<CSIVolume, Failure> {
+fn parse_csi_volume(fields: &mut SpecFields) -> Result<CSIVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| CSIVolumeCapability { access_mode, attachment_mode };
     let duration = |text: &str| nomadd_model::Duration::parse(text).ok().filter(|parsed| parsed.0 >= 0);
     Ok(CSIVolume {
@@ -103,7 +103,7 @@ fn parse_csi_volume(fields: &mut Fields) -> Result<CSIVolume, Failure> {
     })
 }
 
-fn parse_mount_options(mut fields: Fields) -> Result<CSIMountOptions, Failure> {
+fn parse_mount_options(mut fields: SpecFields) -> Result<CSIMountOptions, Failure> {
     let options = CSIMountOptions {
         fs_type: string_or_default(&mut fields, "fs_type")?,
         mount_flags: fields.take_strings("mount_flags")?,
@@ -112,14 +112,14 @@ fn parse_mount_options(mut fields: Fields) -> Result<CSIMountOptions, Failure> {
     Ok(options)
 }
 
-fn parse_topology_request(mut fields: Fields) -> Result<CSITopologyRequest, Failure> {
+fn parse_topology_request(mut fields: SpecFields) -> Result<CSITopologyRequest, Failure> {
     let required = parse_topologies(&mut fields, "required")?;
     let preferred = parse_topologies(&mut fields, "preferred")?;
     fields.reject_unknown_keys()?;
     Ok(CSITopologyRequest { preferred, required })
 }
 
-fn parse_topologies(fields: &mut Fields, key: &'static str) -> Result<Vec<CSITopology>, Failure> {
+fn parse_topologies(fields: &mut SpecFields, key: &'static str) -> Result<Vec<CSITopology>, Failure> {
     let mut parsed = Vec::new();
     for mut list in fields.take_blocks(key)? {
         for mut topology in list.take_blocks("topology")? {
@@ -131,7 +131,7 @@ fn parse_topologies(fields: &mut Fields, key: &'static str) -> Result<Vec<CSITop
     Ok(parsed)
 }
 
-fn parse_host_volume(fields: &mut Fields) -> Result<HostVolume, Failure> {
+fn parse_host_volume(fields: &mut SpecFields) -> Result<HostVolume, Failure> {
     let capability = |(access_mode, attachment_mode)| HostVolumeCapability { access_mode, attachment_mode };
     Ok(HostVolume {
         id: string_or_default(fields, "id")?,
@@ -151,7 +151,7 @@ fn parse_host_volume(fields: &mut Fields) -> Result<HostVolume, Failure> {
     })
 }
 
-fn parse_constraint(mut fields: Fields) -> Result<Constraint, Failure> {
+fn parse_constraint(mut fields: SpecFields) -> Result<Constraint, Failure> {
     let mut constraint = Constraint {
         l_target: string_or_default(&mut fields, "attribute")?,
         r_target: fields.take_scalar("value")?.unwrap_or_default(),

@@ -9,7 +9,7 @@ use super::{Kind, lookup};
 use crate::command::{arguments, find};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::output::Output;
+use crate::output::OutputFlags;
 use crate::table::Table;
 use crate::text::{self, IdLength, or_none};
 
@@ -34,11 +34,11 @@ pub struct Args {
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
-    output: Output,
+    output: OutputFlags,
 }
 
 /// Shows the object for the top-level `status` command, which passes only an ID.
-pub async fn show_by_id(kind: Kind, id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
+pub async fn show_by_id(kind: Kind, id: &str, verbose: bool, output: OutputFlags, context: &Context) -> CommandResult {
     run(Args { id: vec![id.to_owned()], kind: Some(kind), verbose, output, ..Args::default() }, context).await
 }
 
@@ -52,7 +52,7 @@ pub async fn run(args: Args, context: &Context) -> CommandResult {
 }
 
 fn to_failure(error: ApiError) -> Failure {
-    Failure::request("querying volumes", &error)
+    Failure::from_api_error("querying volumes", &error)
 }
 
 async fn show_one(args: &Args, prefix: &str, context: &Context) -> Result<(), Failure> {
@@ -77,7 +77,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> Result<(), Fa
                 .csi_volume(&found.id)
                 .await
                 .map_err(to_failure)?;
-            if !args.output.print(&volume)? {
+            if !args.output.print_if_formatted(&volume)? {
                 println!("{}", details::format_csi_volume(&volume, options, context));
             }
         }
@@ -85,7 +85,7 @@ async fn show_one(args: &Args, prefix: &str, context: &Context) -> Result<(), Fa
             let found = lookup::select_host_volume(host, prefix)?;
             let response = find::with_namespace(context, &found.namespace).client.host_volume(&found.id, 0).await;
             let volume = response.map_err(to_failure)?.value;
-            if !args.output.print(&volume)? {
+            if !args.output.print_if_formatted(&volume)? {
                 println!("{}", details::format_host_volume(&volume, options, context));
             }
         }
@@ -110,7 +110,7 @@ async fn list(args: &Args, context: &Context) -> Result<(), Failure> {
         let pool = args.node_pool.as_deref().unwrap_or_default();
         let mut volumes = context.client.host_volumes(&node_id, pool).await.map_err(to_failure)?;
         volumes.sort_by(|a, b| a.id.cmp(&b.id));
-        if !args.output.print(&volumes)? {
+        if !args.output.print_if_formatted(&volumes)? {
             println!("{}", context.bold("Dynamic Host Volumes"));
             match volumes.is_empty() {
                 true => eprintln!("No dynamic host volumes"),
@@ -124,7 +124,7 @@ async fn list(args: &Args, context: &Context) -> Result<(), Failure> {
     if kind != Some(Kind::Host) {
         let mut volumes = context.client.csi_volumes("", &node_id).await.map_err(to_failure)?;
         volumes.sort_by(|a, b| a.id.cmp(&b.id));
-        if !args.output.print(&volumes)? {
+        if !args.output.print_if_formatted(&volumes)? {
             print_csi(&volumes, args.verbose, context).await?;
         }
     }
@@ -148,7 +148,10 @@ async fn print_csi(volumes: &[CSIVolumeListStub], verbose: bool, context: &Conte
         match external_volumes_table(&plugin.id, context).await {
             Ok(table) => println!("\n{}\n{table}", context.bold(&format!("External Volumes of {:?}", plugin.id))),
             Err(error) => {
-                eprintln!("{}", Failure::request(&format!("listing the volumes of {:?}", plugin.id), &error).message)
+                eprintln!(
+                    "{}",
+                    Failure::from_api_error(&format!("listing the volumes of {:?}", plugin.id), &error).message
+                )
             }
         }
     }

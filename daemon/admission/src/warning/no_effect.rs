@@ -167,13 +167,13 @@ fn check_service(warnings: &mut NoEffectWarnings, service: &Service) {
         if ["${NOMAD_", "${node.", "${attr.", "${meta."].iter().any(|start| check.body.contains(start)) {
             warnings.0.push(format!("body in a check of service {:?} is sent without interpolation", service.name));
         }
-        for (key, reason) in unused_check_keys(check, service) {
+        for (key, reason) in ignored_check_keys(check, service) {
             warnings.push_if(true, &format!("{key} in a {} check of service {:?}", check.kind, service.name), reason);
         }
     }
 }
 
-fn unused_check_keys(check: &ServiceCheck, service: &Service) -> Vec<(&'static str, &'static str)> {
+fn ignored_check_keys(check: &ServiceCheck, service: &Service) -> Vec<(&'static str, &'static str)> {
     let kind = check.kind.as_str();
     let may_use_tls = match kind {
         "http" => !matches!(check.protocol.to_ascii_lowercase().as_str(), "" | "http"),

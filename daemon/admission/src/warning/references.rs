@@ -153,7 +153,7 @@ impl Checker<'_> {
 
 impl Scope<'_> {
     fn has_meta(&self, key: &str) -> bool {
-        self.meta.iter().any(|names| names.contains(&normalize(key)))
+        self.meta.iter().any(|names| names.contains(&to_variable_name(key)))
     }
 
     fn unresolved_variable(&self, kind: FieldKind, name: &str) -> Option<String> {
@@ -195,7 +195,8 @@ impl Scope<'_> {
             return (!self.has_meta(key)).then(|| format!("no meta block has the key {key:?}"));
         }
         if let Some(label) = PORT_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
-            return (!self.ports.contains(&normalize(label))).then(|| format!("no port has the label {label:?}"));
+            return (!self.ports.contains(&to_variable_name(label)))
+                .then(|| format!("no port has the label {label:?}"));
         }
         let name = format!("NOMAD_{name}");
         let known: Vec<String> =
@@ -221,25 +222,25 @@ fn reference_names<'a>(field: &Field<'a>) -> impl Iterator<Item = &'a str> + use
 }
 
 /// A label or key as it appears in a variable's name.
-fn normalize(name: &str) -> String {
+fn to_variable_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
 }
 
 /// Each key is available as written and in upper case.
 fn meta_names<'a>(keys: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
-    keys.flat_map(|key| [normalize(key), normalize(&key.to_uppercase())]).collect()
+    keys.flat_map(|key| [to_variable_name(key), to_variable_name(&key.to_uppercase())]).collect()
 }
 
 /// The port labels of a group. Those of a task's own network are also available as `TASK_LABEL`.
 fn port_names(group: &TaskGroup) -> BTreeSet<String> {
     let labels = |networks: &[NetworkResource]| -> Vec<String> {
         let ports = networks.iter().flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
-        ports.map(|port| normalize(&port.label)).collect()
+        ports.map(|port| to_variable_name(&port.label)).collect()
     };
     let mut names: BTreeSet<String> = labels(&group.networks).into_iter().collect();
     for task in &group.tasks {
         for label in labels(&task.resources.networks) {
-            names.extend([format!("{}_{label}", normalize(&task.name)), label]);
+            names.extend([format!("{}_{label}", to_variable_name(&task.name)), label]);
         }
     }
     names

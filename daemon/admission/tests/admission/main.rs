@@ -48,7 +48,7 @@ fn fake_cluster() -> FakeCluster {
     }
 }
 
-fn admit_in(
+fn admit_in_cluster(
     cluster: &FakeCluster,
     drivers: &dyn DriverValidator,
     existing_job: Option<&Job>,
@@ -71,7 +71,7 @@ fn admit_in(
 }
 
 fn try_admit(job: &Value) -> Result<AdmittedJob, AdmissionError> {
-    admit_in(&fake_cluster(), &NoopDriverValidator, None, job)
+    admit_in_cluster(&fake_cluster(), &NoopDriverValidator, None, job)
 }
 
 fn admission_error(job: &Value) -> String {
@@ -197,7 +197,7 @@ fn extreme_values_never_panic() {
                 continue;
             };
             let job = serde_json::to_value(&submitted).unwrap();
-            if let Err(rejection) = admit_in(&cluster, &NoopDriverValidator, Some(&canonical), &job) {
+            if let Err(rejection) = admit_in_cluster(&cluster, &NoopDriverValidator, Some(&canonical), &job) {
                 assert!(!rejection.errors.is_empty());
             }
             tried += 1;

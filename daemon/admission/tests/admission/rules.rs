@@ -3,7 +3,7 @@
 use nomadd_admission::{DriverValidator, NoopDriverValidator};
 use serde_json::{Map, Value, json};
 
-use crate::{admission_error, admit_in, fake_cluster, try_admit};
+use crate::{admission_error, admit_in_cluster, fake_cluster, try_admit};
 
 /// A minimal valid job for tests to modify.
 fn minimal_job() -> Value {
@@ -295,7 +295,7 @@ fn driver_errors_reject_the_job() {
             if config.contains_key("command") { Vec::new() } else { vec![format!("{driver}: command is missing")] }
         }
     }
-    let text = admit_in(&fake_cluster(), &RequiresCommand, None, &minimal_job()).unwrap_err().to_string();
+    let text = admit_in_cluster(&fake_cluster(), &RequiresCommand, None, &minimal_job()).unwrap_err().to_string();
     assert!(text.contains("Task t validation failed: 1 error occurred:\n\t* raw_exec: command is missing"), "{text}");
 }
 
@@ -313,7 +313,7 @@ fn memory_max_warns_unless_oversubscription_is_enabled() {
     let mut permissive = fake_cluster();
     permissive.scheduler.memory_oversubscription_enabled = true;
     assert_eq!(
-        admit_in(&permissive, &NoopDriverValidator, None, &oversubscribed).unwrap().warnings,
+        admit_in_cluster(&permissive, &NoopDriverValidator, None, &oversubscribed).unwrap().warnings,
         Vec::<String>::new()
     );
 }
@@ -396,7 +396,7 @@ fn scaling_policies_keep_their_ids() {
     let mut existing = try_admit(&scaled).unwrap().job;
     let id = "237fa063-8fdc-cf71-05e4-4b5026e640dc".parse().unwrap();
     existing.task_groups[0].scaling.as_mut().unwrap().id = id;
-    let resubmitted = admit_in(&fake_cluster(), &NoopDriverValidator, Some(&existing), &scaled).unwrap().job;
+    let resubmitted = admit_in_cluster(&fake_cluster(), &NoopDriverValidator, Some(&existing), &scaled).unwrap().job;
     assert_eq!(resubmitted.task_groups[0].scaling.as_ref().unwrap().id, id);
 }
 
@@ -404,9 +404,10 @@ fn scaling_policies_keep_their_ids() {
 fn changing_the_job_type_is_rejected() {
     let existing = try_admit(&minimal_job()).unwrap().job;
     let batch = job_with(|job| job["Type"] = "batch".into());
-    let rejection = admit_in(&fake_cluster(), &NoopDriverValidator, Some(&existing), &batch).unwrap_err().to_string();
+    let rejection =
+        admit_in_cluster(&fake_cluster(), &NoopDriverValidator, Some(&existing), &batch).unwrap_err().to_string();
     assert!(rejection.contains(r#"cannot update job from type "service" to "batch""#), "{rejection}");
-    assert!(admit_in(&fake_cluster(), &NoopDriverValidator, Some(&existing), &minimal_job()).is_ok());
+    assert!(admit_in_cluster(&fake_cluster(), &NoopDriverValidator, Some(&existing), &minimal_job()).is_ok());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use nomadd_admission::NoopDriverValidator;
 use nomadd_model::{MAX_KILL_TIMEOUT_ATTRIBUTE, Node};
 use serde_json::{Value, json};
 
-use crate::{admit_in, fake_cluster};
+use crate::{admit_in_cluster, fake_cluster};
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -19,7 +19,7 @@ fn warnings(mut group: Value, mut task: Value) -> String {
     (group["Name"], task["Name"], task["Driver"]) = (json!("g"), json!("t"), json!("raw_exec"));
     group["Tasks"] = json!([task]);
     let job = json!({"ID": "x", "Meta": {"owner": "me"}, "TaskGroups": [group]});
-    admit_in(&cluster, &NoopDriverValidator, None, &job).unwrap().warnings.join("\n")
+    admit_in_cluster(&cluster, &NoopDriverValidator, None, &job).unwrap().warnings.join("\n")
 }
 
 #[track_caller]

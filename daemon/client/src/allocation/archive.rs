@@ -63,11 +63,12 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(Errno) -> Archi
     move |error| ArchiveError::Io { operation, path, source: error.into() }
 }
 
-const RESOLVE: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
+const RESOLVE_BENEATH: ResolveFlags =
+    ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
 const READ_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 fn open_directory(root: &impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
-    rustix::fs::openat2(root, path, READ_DIRECTORY, Mode::empty(), RESOLVE)
+    rustix::fs::openat2(root, path, READ_DIRECTORY, Mode::empty(), RESOLVE_BENEATH)
 }
 
 /// The migrated directories, as paths in the archive.

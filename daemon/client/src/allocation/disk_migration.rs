@@ -166,7 +166,7 @@ async fn download(context: &Arc<Context>, params: &MigrationParams) -> Result<Al
     }
     let response = result?;
     let (root, task_names, max_bytes) = (staging.root().to_owned(), params.task_names.clone(), params.max_bytes);
-    consume_body(response.into_body(), &context.import_pool, move |stream| {
+    consume_body(response.into_body(), &context.migration_and_gc_pool, move |stream| {
         // An interrupted attempt may have left the staging directory behind.
         let _best_effort = std::fs::remove_dir_all(&root);
         // Other local users must not read or change the files during the download.
@@ -245,7 +245,7 @@ struct RemoteEvent {
 
 impl RemoteAllocation {
     /// Whether its files are available; `None` while it has not stopped.
-    fn outcome(&self) -> Option<Result<(), MigrationError>> {
+    fn file_availability(&self) -> Option<Result<(), MigrationError>> {
         // A task that was suspended by a host shutdown has no start time.
         let has_run = |task: &RemoteTask| {
             let mut events = task.events.iter().flatten();
@@ -275,7 +275,7 @@ pub async fn wait_until_stopped(
     loop {
         let path = format!("/v1/allocation/{id}?stale&wait={BLOCKING_QUERY_WAIT}&index={index}");
         match query_allocation(context, &path).await {
-            Ok((allocation, new_index)) => match allocation.outcome() {
+            Ok((allocation, new_index)) => match allocation.file_availability() {
                 Some(Err(MigrationError::OnPredecessor(predecessor))) => {
                     return match query_allocation(context, &format!("/v1/allocation/{predecessor}?stale")).await {
                         // Their node may have come back, or may soon.
@@ -474,7 +474,7 @@ mod tests {
         let outcome = |tasks: &str| {
             let text =
                 format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{predecessor}","TaskStates":{tasks}}}"#);
-            serde_json::from_str::<RemoteAllocation>(&text).unwrap().outcome()
+            serde_json::from_str::<RemoteAllocation>(&text).unwrap().file_availability()
         };
         for tasks in ["null", r#"{"t":{"StartedAt":null}}"#] {
             let outcome = outcome(tasks);

@@ -1,18 +1,18 @@
 //! The resource limits, cores and kill signal of a task, from the job and what the node has. It performs no I/O.
 
-use nomadd_driver::Registry;
+use nomadd_driver::DriverRegistry;
 use nomadd_model::{AllocatedTaskResources, Node, Task};
 use nomadd_supervisor::{Limits, signals};
 
 use crate::allocation::task::{Recoverability, StartFailure, StartStep};
-use crate::environment::core_list;
+use crate::environment::format_core_list;
 use crate::fingerprint::parse_core_list;
 
 /// The signal that stops a task: the job's, or its driver's default.
 pub fn kill_signal(task: &Task) -> Result<i32, StartFailure> {
     let name =
-        if task.kill_signal.is_empty() { Registry::default_kill_signal(&task.driver) } else { &task.kill_signal };
-    signals::number(name).ok_or_else(|| {
+        if task.kill_signal.is_empty() { DriverRegistry::default_kill_signal(&task.driver) } else { &task.kill_signal };
+    signals::parse_signal(name).ok_or_else(|| {
         let message = format!("unknown kill_signal {name:?}; a name such as SIGTERM is expected");
         StartFailure::new(StartStep::Validation, message, Recoverability::Fatal)
     })
@@ -32,7 +32,7 @@ pub fn task_limits(resources: &AllocatedTaskResources, allocation_cpu_shares: u6
         memory_max_bytes: if memory.memory_max_mb < 0 { Some(0) } else { bytes(memory.memory_max_mb) },
         cpu_shares: cpu_shares(resources),
         allocation_cpu_shares,
-        cores: Some(core_list(&cpu.reserved_cores)).filter(|cores| !cores.is_empty()),
+        cores: Some(format_core_list(&cpu.reserved_cores)).filter(|cores| !cores.is_empty()),
         core_mhz: core_mhz(node),
         // The driver's configuration sets the other limits.
         ..Limits::default()
@@ -44,7 +44,7 @@ pub fn missing_cores_error(resources: &AllocatedTaskResources, node: &Node) -> O
     let usable = &node.node_resources.cpu.reservable_cpu_cores;
     let missing: Vec<u16> =
         resources.cpu.reserved_cores.iter().copied().filter(|core| !usable.contains(core)).collect();
-    let (missing, usable) = (core_list(&missing), core_list(usable));
+    let (missing, usable) = (format_core_list(&missing), format_core_list(usable));
     (!missing.is_empty()).then(|| {
         format!(
             "cores {missing} are reserved for the task, but only {usable:?} are reservable on this node: the host has \
@@ -62,7 +62,7 @@ pub fn allowed_cores(requested: Option<String>, node: &Node) -> Option<String> {
     }
     let requested = requested.as_deref().and_then(parse_core_list).unwrap_or_default();
     let intersection: Vec<u16> = usable.iter().copied().filter(|core| requested.contains(core)).collect();
-    Some(core_list(if intersection.is_empty() { usable } else { &intersection }))
+    Some(format_core_list(if intersection.is_empty() { usable } else { &intersection }))
 }
 
 /// The MHz that one core of the node counts as in scheduling.

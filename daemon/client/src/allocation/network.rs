@@ -11,8 +11,8 @@ use std::time::Duration;
 use nomadd_driver::TaskNetwork;
 use nomadd_model::spec::DNSConfig;
 use nomadd_model::{AllocNetworkStatus, AllocatedResources, Job, NetworkResource, Node, Task, TaskGroup};
-use nomadd_network::ports::{Listeners, PortOwner, Protocol};
-use nomadd_network::{Attachment, Mode, PortMapping, Request, RestoredNetwork, chain};
+use nomadd_network::ports::{ListeningSockets, PortOwner, Protocol};
+use nomadd_network::{Mode, NetworkAttachment, PortMapping, Request, RestoredNetwork, chain};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_runtime::TaskKind;
 use nomadd_supervisor::cgroup;
@@ -38,10 +38,10 @@ pub fn group_network(group: &TaskGroup) -> Option<&NetworkResource> {
 }
 
 /// The request to `nomadd-network`; `None` when the group uses the host's network unchanged.
-fn build_request(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Option<Request> {
-    let (job, group) = job_and_group(assigned)?;
+fn build_request(context: &Context, assignment: &AssignedAllocation, environment: &Environment) -> Option<Request> {
+    let (job, group) = job_and_group(assignment)?;
     let network = group_network(group)?;
-    let allocation = &assigned.allocation;
+    let allocation = &assignment.allocation;
     let mode = match network.mode.as_str() {
         "" | "host" => Mode::Host,
         "none" => Mode::None,
@@ -55,7 +55,7 @@ fn build_request(context: &Context, assigned: &AssignedAllocation, environment: 
     let id = allocation.id.to_string();
     let cni_args = cni_arguments(context, job, group, network, environment, &id);
     Some(Request {
-        ports: port_mappings(&current_resources(context, assigned), context.config.network.port_bind_scope),
+        ports: port_mappings(&current_resources(context, assignment), context.config.network.port_bind_scope),
         dns: network.dns.as_ref().map(|dns| interpolate_dns(dns, environment)),
         id,
         mode,
@@ -128,15 +128,19 @@ fn port_mappings(resources: &AllocatedResources, port_bind_scope: PortBindScope)
 }
 
 /// Sets up the allocation's network, or reuses the one that was set up before the agent restarted.
-pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Result<(), String> {
-    let Some(request) = build_request(context, assigned, environment) else { return Ok(()) };
-    check_names(&request)?;
-    attach(context, assigned, &request, NetworkScope::Group).await.map(drop)
+pub async fn set_up(
+    context: &Context,
+    assignment: &AssignedAllocation,
+    environment: &Environment,
+) -> Result<(), String> {
+    let Some(request) = build_request(context, assignment, environment) else { return Ok(()) };
+    check_hostname_and_dns(&request)?;
+    attach(context, assignment, &request, NetworkScope::Group).await.map(drop)
 }
 
 /// These values go into `/etc/hosts` and `/etc/resolv.conf`, and may contain meta chosen by the user who dispatches the
 /// job.
-fn check_names(request: &Request) -> Result<(), String> {
+fn check_hostname_and_dns(request: &Request) -> Result<(), String> {
     let mut dns = request.dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
     let hostname = &request.hostname;
     if hostname.contains(|c: char| c.is_control() || c.is_whitespace() || c == '#') {
@@ -165,28 +169,28 @@ enum NetworkScope {
 /// Reuses the network that was set up before the agent restarted, or creates it if its ports are free.
 async fn attach(
     context: &Context,
-    assigned: &AssignedAllocation,
+    assignment: &AssignedAllocation,
     request: &Request,
     scope: NetworkScope,
-) -> Result<Arc<Attachment>, String> {
+) -> Result<Arc<NetworkAttachment>, String> {
     let networks = &context.networks;
     // A starting container is alone in its network, so the network can be recreated.
     let is_outdated = matches!(scope, NetworkScope::Container)
-        && addresses::is_outdated(&networks.ports(&request.id), &request.ports, &context.node());
+        && addresses::are_mappings_outdated(&networks.ports(&request.id), &request.ports, &context.node());
     match networks.restore(&request.id) {
         RestoredNetwork::Intact(attachment) if !is_outdated => return Ok(attachment),
         RestoredNetwork::NotFound => {}
         // The host rebooted or changed its address, or the agent exited during the setup.
         RestoredNetwork::Intact(_) | RestoredNetwork::Broken => networks.detach(&request.id).await?,
     }
-    let resources = current_resources(context, assigned);
+    let resources = current_resources(context, assignment);
     close_conflicting_agent_listeners(context, &resources).await;
     let (probed_resources, pool) = match scope {
         NetworkScope::Group => (resources, &context.file_io_pool),
         NetworkScope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.task_start_pool),
     };
     if request.mode != Mode::Host {
-        let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
+        let (allocation, node) = (assignment.allocation.id.to_string(), context.node());
         // Both protocols are mapped.
         let probe = move || port_conflict(&probed_resources, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
         if let Ok(Some(conflict)) = pool.run(probe).await {
@@ -217,7 +221,7 @@ pub async fn close_conflicting_agent_listeners(context: &Context, resources: &Al
     let numbers = network_ports.map(|port| port.value).chain(resources.shared.ports.iter().map(|port| port.value));
     let ports: Vec<u16> = numbers.filter_map(|number| u16::try_from(number).ok()).collect();
     if !ports.is_empty() {
-        context.networks.release_ports(&ports).await;
+        context.networks.close_listeners_on(&ports).await;
     }
 }
 
@@ -254,44 +258,44 @@ pub async fn tear_down(context: &Arc<Context>, allocation: &str) {
 }
 
 /// The network of an allocation, when it has one of its own.
-pub fn current_attachment(context: &Context, assigned: &AssignedAllocation) -> Option<Arc<Attachment>> {
-    context.networks.active(&assigned.allocation.id.to_string())
+pub fn current_attachment(context: &Context, assignment: &AssignedAllocation) -> Option<Arc<NetworkAttachment>> {
+    context.networks.active_attachment(&assignment.allocation.id.to_string())
 }
 
 /// Sets up a network for one container in a host-network group, at the task's first start. It needs one if its ports
 /// have other numbers inside, or if it changes network settings. `config` is the task's interpolated configuration.
 pub async fn set_up_container_network(
     context: &Context,
-    assigned: &AssignedAllocation,
+    assignment: &AssignedAllocation,
     task: &Task,
     config: &Value,
     dns: Option<DNSConfig>,
-) -> Result<Option<Arc<Attachment>>, String> {
-    let Some((_, group)) = job_and_group(assigned) else { return Ok(None) };
-    let Some(ports) = container_ports(group, task, config, &current_resources(context, assigned)) else {
+) -> Result<Option<Arc<NetworkAttachment>>, String> {
+    let Some((_, group)) = job_and_group(assignment) else { return Ok(None) };
+    let Some(ports) = container_ports(group, task, config, &current_resources(context, assignment)) else {
         return Ok(None);
     };
-    let id = container_network_id(assigned, group, &task.name);
+    let id = container_network_id(assignment, group, &task.name);
     let request = Request { id, mode: Mode::Bridge, ports, dns, ..Request::default() };
-    attach(context, assigned, &request, NetworkScope::Container).await.map(Some)
+    attach(context, assignment, &request, NetworkScope::Container).await.map(Some)
 }
 
 /// The network that a task's container has for itself, if it is set up.
 pub fn current_container_attachment(
     context: &Context,
-    assigned: &AssignedAllocation,
+    assignment: &AssignedAllocation,
     task: &str,
-) -> Option<Arc<Attachment>> {
-    match context.networks.restore(&container_network_id(assigned, job_and_group(assigned)?.1, task)) {
+) -> Option<Arc<NetworkAttachment>> {
+    match context.networks.restore(&container_network_id(assignment, job_and_group(assignment)?.1, task)) {
         RestoredNetwork::Intact(attachment) => Some(attachment),
         RestoredNetwork::NotFound | RestoredNetwork::Broken => None,
     }
 }
 
 /// The task is named by its position, because task names may hold characters that CNI rejects.
-fn container_network_id(assigned: &AssignedAllocation, group: &TaskGroup, task: &str) -> String {
+fn container_network_id(assignment: &AssignedAllocation, group: &TaskGroup, task: &str) -> String {
     let position = group.tasks.iter().position(|candidate| candidate.name.as_str() == task).unwrap_or_default();
-    format!("{}-{position}", assigned.allocation.id)
+    format!("{}-{position}", assignment.allocation.id)
 }
 
 /// The ports mapped into a container's own network; `None` if it can use the host's network.
@@ -364,15 +368,15 @@ fn with_mapped_ports(resources: &AllocatedResources, ports: &[PortMapping]) -> R
 }
 
 /// The network as drivers see it.
-pub fn to_task_network(attachment: &Attachment) -> TaskNetwork {
-    let Attachment { namespace, hostname, file_mounts, interface: _, address, address6, dns: _ } = attachment;
+pub fn to_task_network(attachment: &NetworkAttachment) -> TaskNetwork {
+    let NetworkAttachment { namespace, hostname, file_mounts, interface: _, address, address6, dns: _ } = attachment;
     let hostname = hostname.clone().filter(|_| namespace.is_some());
     let address = if address.is_empty() { address6 } else { address }.clone();
     TaskNetwork { namespace: namespace.clone(), address, hostname, files: file_mounts.clone() }
 }
 
 /// The network status that is reported to the servers.
-pub fn to_network_status(attachment: &Attachment) -> Option<AllocNetworkStatus> {
+pub fn to_network_status(attachment: &NetworkAttachment) -> Option<AllocNetworkStatus> {
     attachment.namespace.as_ref()?;
     Some(AllocNetworkStatus {
         address: attachment.address.clone(),
@@ -421,16 +425,16 @@ fn find_port_holder(
     alloc_id: &str,
     protocols: &[Protocol],
 ) -> Option<(String, IpAddr, u16, PortOwner)> {
-    let shared = resources.shared.networks.iter();
+    let shared_state = resources.shared.networks.iter();
     let task_networks = resources.tasks.values().flat_map(|task| &task.networks);
-    let requested = shared.chain(task_networks).flat_map(|network| {
+    let requested = shared_state.chain(task_networks).flat_map(|network| {
         network.reserved_ports.iter().chain(&network.dynamic_ports).map(|port| (port, network.ip.as_str()))
     });
     let requested: Vec<_> = requested.filter(|(port, _)| !port.ignore_collision && port.value > 0).collect();
     if requested.is_empty() {
         return None;
     }
-    let listeners = Listeners::read(protocols);
+    let listeners = ListeningSockets::read(protocols);
     requested.into_iter().find_map(|(port, ip)| {
         let allocated = resources.shared.ports.iter().find(|allocated| *allocated.label == *port.label);
         let ip: IpAddr = allocated.map_or(ip, |allocated| &allocated.host_ip).parse().ok()?;
@@ -568,7 +572,8 @@ mod tests {
 
     #[test]
     fn an_interpolated_hostname_cannot_add_lines_or_names_to_etc_hosts() {
-        let check = |hostname: &str| check_names(&Request { hostname: hostname.to_owned(), ..Request::default() });
+        let check =
+            |hostname: &str| check_hostname_and_dns(&Request { hostname: hostname.to_owned(), ..Request::default() });
         for hostname in ["a\n10.99.0.9 other", "a other", "a\tother", "a#b"] {
             assert!(check(hostname).unwrap_err().contains("is not a valid DNS name"), "{hostname:?}");
         }

@@ -34,14 +34,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::allocation::assignment::last_disconnect_time;
 use crate::allocation::rules::{GroupRules, HealthPurpose, group_task_rules};
 use crate::allocation::shared::{
-    RequestError, RestartRequest, RunnerMessage, SharedAllocState, UpdateKind, is_canary, job_and_group,
+    AssignmentReason, RequestError, RestartRequest, RunnerMessage, SharedAllocState, is_canary, job_and_group,
 };
 use crate::allocation::state_machine::{AllocationInput, AllocationStateMachine, StoredRunnerState};
 use crate::allocation::task::{KillMode, TaskInput};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
-use crate::hooks::{AllocOrigin, PostrunReason};
+use crate::hooks::{PostrunReason, PrerunReason};
 use crate::updates::Urgency;
 use hooks::Hooks;
 use host_shutdown::HostState;
@@ -64,7 +64,7 @@ pub enum RunnerOrigin {
 
 /// Why an allocation cannot run at all.
 #[derive(Debug, thiserror::Error)]
-pub enum AddError {
+pub enum InvalidAssignment {
     /// The assignment has no job.
     #[error("the job of the allocation is missing")]
     NoJob,
@@ -77,9 +77,9 @@ pub enum AddError {
 #[derive(Debug)]
 pub struct AllocRunner {
     context: Arc<Context>,
-    shared: Arc<SharedAllocState>,
+    shared_state: Arc<SharedAllocState>,
     state_machine: AllocationStateMachine,
-    assigned: Arc<AssignedAllocation>,
+    assignment: Arc<AssignedAllocation>,
     inbox: mpsc::Receiver<RunnerMessage>,
     async_tasks: Tasks,
     last_reported: Option<AllocationUpdate>,
@@ -125,16 +125,16 @@ impl AllocRunner {
     /// Prepares the runner of an allocation.
     pub fn new(
         context: Arc<Context>,
-        assigned: AssignedAllocation,
+        assignment: AssignedAllocation,
         origin: &RunnerOrigin,
-    ) -> Result<(Self, Arc<SharedAllocState>), AddError> {
-        let job = assigned.job.as_ref().ok_or(AddError::NoJob)?;
-        let (_, group) =
-            job_and_group(&assigned).ok_or_else(|| AddError::NoGroup(assigned.allocation.task_group.clone()))?;
+    ) -> Result<(Self, Arc<SharedAllocState>), InvalidAssignment> {
+        let job = assignment.job.as_ref().ok_or(InvalidAssignment::NoJob)?;
+        let (_, group) = job_and_group(&assignment)
+            .ok_or_else(|| InvalidAssignment::NoGroup(assignment.allocation.task_group.clone()))?;
         let now = context.runtime.clock.now();
         let epoch = clock_epoch(&context.runtime.clock);
         let rules = group_task_rules(job, group, context.config.max_kill_timeout);
-        let group_rules = group_rules(&assigned);
+        let group_rules = group_rules(&assignment);
         let (state_machine, last_persisted, host_state) = match origin {
             RunnerOrigin::New(_) => (AllocationStateMachine::new(group_rules, rules, now), None, HostState::Up),
             RunnerOrigin::Restored(stored_state) => {
@@ -143,17 +143,17 @@ impl AllocRunner {
             }
         };
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
-        let directory = AllocationDirectory::new(&context.config.alloc_dir, assigned.allocation.id);
-        let assigned = Arc::new(assigned);
-        let shared = Arc::new(SharedAllocState::new(directory, Arc::clone(&assigned), sender));
+        let directory = AllocationDirectory::new(&context.config.alloc_dir, assignment.allocation.id);
+        let assignment = Arc::new(assignment);
+        let shared_state = Arc::new(SharedAllocState::new(directory, Arc::clone(&assignment), sender));
         let async_tasks = context.runtime.tasks.child();
-        let hooks = Hooks::new(&context, &shared);
+        let hooks = Hooks::new(&context, &shared_state);
         let (last_reported, unconfirmed_inputs, removal) = (None, Vec::new(), Removal::NotRequested);
         let mut runner = Self {
             context,
-            shared: Arc::clone(&shared),
+            shared_state: Arc::clone(&shared_state),
             state_machine,
-            assigned,
+            assignment,
             inbox,
             async_tasks,
             last_reported,
@@ -169,9 +169,9 @@ impl AllocRunner {
             agent_exiting: false,
             clock_epoch: epoch,
         };
-        runner.context.node.set_active(shared.id, !runner.state_machine.is_done());
+        runner.context.node.set_allocation_active(shared_state.id, !runner.state_machine.is_done());
         runner.publish_state();
-        Ok((runner, shared))
+        Ok((runner, shared_state))
     }
 
     /// Runs the allocation until it is terminal. One-time steps are boxed, so that a long-running allocation does not
@@ -179,7 +179,7 @@ impl AllocRunner {
     pub async fn run(mut self, origin: RunnerOrigin) {
         match origin {
             RunnerOrigin::New(mut barrier) => {
-                self.shared.finish_adoption();
+                self.shared_state.finish_adoption();
                 // `barrier` holds the predecessor's files until they have been moved.
                 let inherited_dir = Box::pin(self.wait_for_predecessors(&mut barrier)).await;
                 if self.is_host_stopping() {
@@ -191,12 +191,12 @@ impl AllocRunner {
                     if self.is_host_stopping() {
                         return;
                     }
-                    tracing::error!(id = %self.shared.id, error, "cannot add an allocation");
+                    tracing::error!(id = %self.shared_state.id, error, "cannot add an allocation");
                     self.report_failure(&error);
                     Box::pin(self.finish()).await;
                     return;
                 }
-                if !self.is_cancelled() && self.prerun(AllocOrigin::Fresh).await.is_continue() {
+                if !self.is_cancelled() && self.prerun(PrerunReason::Fresh).await.is_continue() {
                     self.handle_input(AllocationInput::Start);
                 } else {
                     self.abandon();
@@ -208,15 +208,15 @@ impl AllocRunner {
                 }
                 if !self.state_machine.is_done() && !self.state_machine.is_suspended() {
                     // Tasks that are running have to be adopted even in order to stop them.
-                    let _cancelled = self.prerun(AllocOrigin::Restored).await;
+                    let _cancelled = self.prerun(PrerunReason::Restored).await;
                 }
                 Box::pin(self.adopt(&stored_state)).await;
                 self.finish_restoring_services();
-                self.shared.finish_adoption();
+                self.shared_state.finish_adoption();
                 self.handle_input(AllocationInput::Tick);
             }
         }
-        self.handle_deferred();
+        self.handle_deferred_messages();
         loop {
             self.resume_if_confirmed().await;
             let suspended = self.is_ready_for_host_shutdown();
@@ -229,7 +229,7 @@ impl AllocRunner {
                 self.run_due_hooks().await;
             }
             self.publish_state();
-            self.report();
+            self.report_to_servers();
             self.persist().await;
             Box::pin(self.persist_checks()).await;
             if suspended {
@@ -244,24 +244,24 @@ impl AllocRunner {
     }
 
     /// Handles the messages that arrived while the runner was waiting for something else.
-    fn handle_deferred(&mut self) {
+    fn handle_deferred_messages(&mut self) {
         for message in std::mem::take(&mut self.deferred_messages) {
             self.handle_message(message);
         }
-        if !Arc::ptr_eq(&self.assigned, &self.shared.assigned()) {
+        if !Arc::ptr_eq(&self.assignment, &self.shared_state.assignment()) {
             // The inbox was too full for the message that announces it.
-            self.handle_assignment(UpdateKind::Resync);
+            self.handle_assignment(AssignmentReason::Resync);
         }
     }
 
     fn report_failure(&mut self, error: &str) {
         // A deployment replaces an unhealthy allocation, but waits for one whose health is unset.
-        let mut status = self.assigned.allocation.deployment_status.clone().unwrap_or_default();
+        let mut status = self.assignment.allocation.deployment_status.clone().unwrap_or_default();
         status.healthy = status.healthy.or(Some(false));
-        let failure = failure_update(self.shared.id, error, self.context.runtime.clock.now());
+        let failure = failure_update(self.shared_state.id, error, self.context.runtime.clock.now());
         let client_state = AllocationUpdate { deployment_status: Some(status), ..failure };
-        self.context.updates.put(client_state.clone(), Urgency::Immediate);
-        self.shared.lock().client_state = client_state;
+        self.context.updates.enqueue(client_state.clone(), Urgency::Immediate);
+        self.shared_state.lock().client_state = client_state;
     }
 
     /// Returns the current time, after adjusting the state machine for a clock step.
@@ -294,7 +294,7 @@ impl AllocRunner {
         while let Ok(message) = self.inbox.try_recv() {
             self.handle_message(message);
         }
-        self.handle_deferred();
+        self.handle_deferred_messages();
         let now = self.now();
         if self.state_machine.deadline(now).is_some_and(|deadline| deadline <= now) {
             self.handle_input(AllocationInput::Tick);
@@ -309,16 +309,16 @@ impl AllocRunner {
                 self.handle_input(AllocationInput::Task(task, TaskInput::Started { started_at, warnings }));
             }
             RunnerMessage::StartFailed(task, mut failure) => {
-                failure.message = self.shared.redact(&task, failure.message);
+                failure.message = self.shared_state.redact(&task, failure.message);
                 self.handle_input(AllocationInput::Task(task, TaskInput::StartFailed(failure)));
             }
             RunnerMessage::TaskExited(task, exit) => {
-                self.shared.lock().running.remove(&task);
+                self.shared_state.lock().running.remove(&task);
                 self.handle_input(AllocationInput::Task(task, TaskInput::Exited(exit)));
             }
             RunnerMessage::DriverEvent(task, driver_event) => {
                 let [message, image] =
-                    [driver_event.message, driver_event.image].map(|text| self.shared.redact(&task, text));
+                    [driver_event.message, driver_event.image].map(|text| self.shared_state.redact(&task, text));
                 self.handle_input(AllocationInput::DriverEvent(task, message, image));
             }
             RunnerMessage::ServicesChanged => {}
@@ -382,44 +382,44 @@ impl AllocRunner {
 
     /// Marks an allocation without processes as terminal.
     fn abandon(&mut self) {
-        let server_states = self.shared.lock().assigned.allocation.task_states.clone();
+        let server_states = self.shared_state.lock().assignment.allocation.task_states.clone();
         self.handle_input(AllocationInput::Abandon(server_states));
     }
 
     fn stop(&mut self) {
-        let skip_delay = self.assigned.allocation.desired_transition.no_shutdown_delay == Some(true);
+        let skip_delay = self.assignment.allocation.desired_transition.no_shutdown_delay == Some(true);
         let mode = if skip_delay { KillMode::Immediate } else { KillMode::Delayed };
         self.handle_input(AllocationInput::Stop(mode));
-        if self.assigned.allocation.desired_transition.force_stop == Some(true) {
+        if self.assignment.allocation.desired_transition.force_stop == Some(true) {
             self.handle_input(AllocationInput::ForceStop);
         }
     }
 
     /// Handles a new assignment: a stop or an in-place update.
-    fn handle_assignment(&mut self, update_kind: UpdateKind) {
-        let previous = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
+    fn handle_assignment(&mut self, update_kind: AssignmentReason) {
+        let previous = std::mem::replace(&mut self.assignment, Arc::clone(&self.shared_state.lock().assignment));
         let version_of =
-            |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
-        let version_changed = version_of(&previous) != version_of(&self.assigned);
-        if version_changed || is_canary(&previous) != is_canary(&self.assigned) {
+            |assignment: &AssignedAllocation| (assignment.allocation.job_version, assignment.allocation.deployment_id);
+        let version_changed = version_of(&previous) != version_of(&self.assignment);
+        if version_changed || is_canary(&previous) != is_canary(&self.assignment) {
             self.hooks.schedule_update();
             self.task_runners.values().for_each(TaskControl::update);
         }
-        if update_kind == UpdateKind::Resync {
+        if update_kind == AssignmentReason::Resync {
             // Servers may have been restored from a snapshot, and nothing else would correct their service registry.
             self.services.resend();
         }
-        let server_status = self.server_status();
+        let server_status = self.status_on_servers();
         // Health that the servers already have is not sent again, because an operator may have overridden it.
-        let health = self.assigned.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
+        let health = self.assignment.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
         let server_is_stale =
             server_status != self.state_machine.status().0 || health.is_none() && self.state_machine.health().is_some();
-        if update_kind == UpdateKind::Resync && server_is_stale {
+        if update_kind == AssignmentReason::Resync && server_is_stale {
             self.last_reported = None;
         }
         // The status alone would miss a disconnect: this node's first update may replace `unknown` before the servers
         // send the allocation.
-        if last_disconnect_time(&self.assigned) > last_disconnect_time(&previous) {
+        if last_disconnect_time(&self.assignment) > last_disconnect_time(&previous) {
             self.handle_input(AllocationInput::Reconnected);
         }
         if server_status == ClientStatus::Unknown {
@@ -428,15 +428,15 @@ impl AllocRunner {
         if self.state_machine.is_suspended() && server_status.is_terminal() {
             // A power loss erased the local record of its exit.
             self.abandon();
-        } else if self.assigned.allocation.desired_status.is_terminal() {
+        } else if self.assignment.allocation.desired_status.is_terminal() {
             self.stop();
-        } else if version_changed && let Some((job, group)) = job_and_group(&self.assigned) {
+        } else if version_changed && let Some((job, group)) = job_and_group(&self.assignment) {
             let rules = group_task_rules(job, group, self.context.config.max_kill_timeout);
-            let (group, now) = (group_rules(&self.assigned), self.now());
+            let (group, now) = (group_rules(&self.assignment), self.now());
             self.state_machine.replace_rules(group, rules, now);
             self.handle_input(AllocationInput::Tick);
         }
-        if assignment_changed(&previous, &self.assigned) {
+        if assignment_changed(&previous, &self.assignment) {
             self.last_persisted = None;
         }
         self.mark_confirmed();
@@ -458,12 +458,12 @@ impl AllocRunner {
         if self.last_persisted.as_ref() == Some(&stored_state) {
             return;
         }
-        let unsaved_assignment = self.last_persisted.is_none().then(|| Arc::clone(&self.assigned));
+        let unsaved_assignment = self.last_persisted.is_none().then(|| Arc::clone(&self.assignment));
         self.last_persisted = Some(stored_state.clone());
-        let (store, id) = (self.context.store.clone(), self.shared.id);
+        let (store, id) = (self.context.store.clone(), self.shared_state.id);
         let write = self.context.file_io_pool.run(move || {
-            if let Some(assigned) = unsaved_assignment {
-                store.put_assigned(&assigned)?;
+            if let Some(assignment) = unsaved_assignment {
+                store.put_assignment(&assignment)?;
             }
             store.put_runner_state(id, &stored_state)
         });
@@ -471,7 +471,7 @@ impl AllocRunner {
         if let Ok(Err(error)) = write.await {
             // The tasks keep running and the write is retried; only the first failure is logged.
             if !already_failing {
-                let (id, error) = (self.shared.id, error_chain(&error));
+                let (id, error) = (self.shared_state.id, error_chain(&error));
                 tracing::error!(%id, error, "cannot persist the state of an allocation");
             }
             (self.last_persisted, self.persist_failed) = (None, true);
@@ -481,7 +481,7 @@ impl AllocRunner {
     /// Finishes a terminal allocation, and removes its files if the servers have deleted it.
     async fn finish(mut self) {
         self.inbox.close();
-        self.context.node.set_active(self.shared.id, false);
+        self.context.node.set_allocation_active(self.shared_state.id, false);
         // The servers may have deleted it while it waited to start.
         let deleted = self.deferred_messages.iter().any(|message| matches!(message, RunnerMessage::Remove));
         let mut should_remove = deleted || self.removal == Removal::WhenTerminal;
@@ -497,27 +497,27 @@ impl AllocRunner {
         }
         let finished_at = self.state_machine.tasks().values().map(|task| task.state().finished_at).max();
         let terminated_at = finished_at.filter(|time| time.0 > 0).unwrap_or_else(|| self.context.runtime.clock.now());
-        self.shared.mark_terminal(terminated_at);
+        self.shared_state.mark_terminal(terminated_at);
         if should_remove {
-            remove_allocation(&self.context, &self.shared).await;
+            remove_allocation(&self.context, &self.shared_state).await;
         }
     }
 }
 
 /// Removes the files of a terminal allocation, and anything left by executors that were killed before they could clean
 /// up.
-pub async fn remove_allocation(context: &Arc<Context>, shared: &Arc<SharedAllocState>) {
-    let _exclusive = shared.lock_files().await;
-    let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
+pub async fn remove_allocation(context: &Arc<Context>, shared_state: &Arc<SharedAllocState>) {
+    let _exclusive = shared_state.lock_files().await;
+    let (directory, store, id) = (shared_state.directory.clone(), context.store.clone(), shared_state.id);
     let listing_store = context.store.clone();
     for task in context.file_io_pool.run(move || listing_store.tasks_with_executors(id)).await.unwrap_or_default() {
         let files = context.store.executor_dir(id, &task);
-        let assigned = Arc::clone(&shared.lock().assigned);
-        driver::destroy_task(context, &assigned, &task).await;
+        let assignment = Arc::clone(&shared_state.lock().assignment);
+        driver::destroy_task(context, &assignment, &task).await;
         context.supervisor.remove_leftovers(&TaskHandleId::new(id.to_string(), task), &files).await;
     }
-    Hooks::new(context, shared).destroy().await;
-    let removal = context.removal_pool.run(move || {
+    Hooks::new(context, shared_state).destroy().await;
+    let removal = context.dir_removal_pool.run(move || {
         let destroyed = directory.destroy().map_err(|error| error_chain(&error));
         if destroyed.is_err() {
             // The rest goes to the trash directory, whose removal is retried periodically, and where no successor can
@@ -541,9 +541,9 @@ fn assignment_changed(persisted: &AssignedAllocation, current: &AssignedAllocati
         || Allocation { client_status, deployment_status, ..persisted.allocation.clone() } != current.allocation
 }
 
-fn group_rules(assigned: &AssignedAllocation) -> GroupRules {
-    let Some((job, group)) = job_and_group(assigned) else { return GroupRules::default() };
-    let in_deployment = assigned.allocation.deployment_id.is_some();
+fn group_rules(assignment: &AssignedAllocation) -> GroupRules {
+    let Some((job, group)) = job_and_group(assignment) else { return GroupRules::default() };
+    let in_deployment = assignment.allocation.deployment_id.is_some();
     let migration_health =
         || group.migrate.as_ref().filter(|_| job.kind == JobType::Service).map(migration_as_update_strategy);
     GroupRules {

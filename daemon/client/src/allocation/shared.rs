@@ -35,7 +35,7 @@ pub struct SharedAllocState {
     pub directory: AllocationDirectory,
     /// The runner's inbox. It is closed once the allocation is terminal.
     pub runner_inbox: mpsc::Sender<RunnerMessage>,
-    view: Mutex<AllocView>,
+    view: Mutex<LockedAllocState>,
     hook_data: Mutex<HookData>,
     services: Mutex<ServiceRegistry>,
     adoption_finished: watch::Sender<bool>,
@@ -72,9 +72,9 @@ pub struct MountedVolume {
 
 /// The current state of an allocation.
 #[derive(Clone, Debug)]
-pub struct AllocView {
+pub struct LockedAllocState {
     /// The latest assignment from the servers. The runner may not have processed it yet.
-    pub assigned: Arc<AssignedAllocation>,
+    pub assignment: Arc<AssignedAllocation>,
     /// The state that the client reports.
     pub client_state: AllocationUpdate,
     /// The running processes by task.
@@ -91,14 +91,14 @@ pub struct RunningTask {
     /// The process.
     pub handle: Handle,
     /// The previous usage sample, for computing percentages.
-    pub usage: Option<Usage>,
+    pub previous_usage: Option<Usage>,
 }
 
 /// A message to an allocation's runner.
 #[derive(Debug)]
 pub enum RunnerMessage {
-    /// The servers sent a new assignment, which is in [`AllocView::assigned`].
-    Assigned(UpdateKind),
+    /// The servers sent a new assignment, which is in [`LockedAllocState::assignment`].
+    Assigned(AssignmentReason),
     /// A task started, with its process and any warnings from the driver.
     TaskStarted(SharedStr, Handle, Vec<String>),
     /// A task failed to start.
@@ -152,7 +152,7 @@ pub enum RestartRequest {
 
 /// Why the servers sent an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpdateKind {
+pub enum AssignmentReason {
     /// The allocation changed.
     Change,
     /// A full resync. Its client status can be older than the node's last report.
@@ -206,12 +206,13 @@ impl SharedAllocState {
     /// Creates the shared state of a new or restored allocation.
     pub fn new(
         directory: AllocationDirectory,
-        assigned: Arc<AssignedAllocation>,
+        assignment: Arc<AssignedAllocation>,
         runner_inbox: mpsc::Sender<RunnerMessage>,
     ) -> Self {
         let (client_state, running) = (AllocationUpdate::default(), SmallMap::new());
-        let (id, has_directories) = (assigned.allocation.id, directory.shared_dir().is_dir());
-        let view = Mutex::new(AllocView { assigned, client_state, running, terminated_at: None, has_directories });
+        let (id, has_directories) = (assignment.allocation.id, directory.shared_dir().is_dir());
+        let view =
+            Mutex::new(LockedAllocState { assignment, client_state, running, terminated_at: None, has_directories });
         let file_holds = Arc::new(Semaphore::new(MAX_HOLDS as usize));
         Self {
             id,
@@ -237,23 +238,23 @@ impl SharedAllocState {
         self.file_holds.acquire_many(MAX_HOLDS).await.ok()
     }
     /// Stores a new assignment. One without a job keeps the current job.
-    pub fn set_assignment(&self, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
+    pub fn set_assignment(&self, mut assignment: AssignedAllocation, reason: AssignmentReason) {
         let mut view = self.lock();
-        if assigned.job.is_none() {
-            assigned.job.clone_from(&view.assigned.job);
+        if assignment.job.is_none() {
+            assignment.job.clone_from(&view.assignment.job);
         }
-        view.assigned = Arc::new(assigned);
+        view.assignment = Arc::new(assignment);
         if view.terminated_at.is_some() {
             view.drop_unused_fields();
         }
         drop(view);
         // This must not block other allocations. A finished runner needs no message, and one with a full inbox checks
         // the view anyway.
-        drop(self.runner_inbox.try_send(RunnerMessage::Assigned(update_kind)));
+        drop(self.runner_inbox.try_send(RunnerMessage::Assigned(reason)));
     }
     /// Marks the allocation as stopped, because the servers have deleted it.
     pub fn mark_deleted(&self) {
-        Arc::make_mut(&mut self.lock().assigned).allocation.desired_status = DesiredStatus::Stop;
+        Arc::make_mut(&mut self.lock().assignment).allocation.desired_status = DesiredStatus::Stop;
     }
     /// Marks the allocation as terminal.
     pub fn mark_terminal(&self, terminated_at: Time) {
@@ -278,8 +279,8 @@ impl SharedAllocState {
         drop(adoption_finished.wait_for(|is_finished| *is_finished).await);
     }
     /// The allocation as servers last sent it.
-    pub fn assigned(&self) -> Arc<AssignedAllocation> {
-        Arc::clone(&self.lock().assigned)
+    pub fn assignment(&self) -> Arc<AssignedAllocation> {
+        Arc::clone(&self.lock().assignment)
     }
     /// The registered services and their checks, locked.
     pub(crate) fn services(&self) -> MutexGuard<'_, ServiceRegistry> {
@@ -298,12 +299,12 @@ impl SharedAllocState {
         self.hook_data.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Locks the current state.
-    pub fn lock(&self) -> MutexGuard<'_, AllocView> {
+    pub fn lock(&self) -> MutexGuard<'_, LockedAllocState> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl AllocView {
+impl LockedAllocState {
     /// Whether it became terminal less than `max_age` ago and `is_retained` accepts its ephemeral disk.
     pub fn has_recently_retained_disk(
         &self,
@@ -316,7 +317,7 @@ impl AllocView {
     }
     /// The allocation's job and task group.
     pub fn job_and_group(&self) -> Option<(&Job, &TaskGroup)> {
-        job_and_group(&self.assigned)
+        job_and_group(&self.assignment)
     }
     /// Whether a task has yet to start or restart. After a boot the task states are still those from before it.
     pub fn has_unstarted_task(&self) -> bool {
@@ -347,15 +348,15 @@ impl AllocView {
     /// Whether the allocation runs a CSI plugin and is not stopping.
     pub fn is_active_csi_plugin(&self) -> bool {
         let mut tasks = self.job_and_group().into_iter().flat_map(|(_, group)| &group.tasks);
-        !self.assigned.allocation.desired_status.is_terminal() && tasks.any(|task| task.csi_plugin_config.is_some())
+        !self.assignment.allocation.desired_status.is_terminal() && tasks.any(|task| task.csi_plugin_config.is_some())
     }
     /// A task of its group.
     pub fn task(&self, name: &str) -> Option<&Task> {
-        find_task(&self.assigned, name)
+        find_task(&self.assignment, name)
     }
     /// Drops the task states and resources of a terminal allocation's assignment, to save memory.
     fn drop_unused_fields(&mut self) {
-        let allocation = &mut Arc::make_mut(&mut self.assigned).allocation;
+        let allocation = &mut Arc::make_mut(&mut self.assignment).allocation;
         allocation.task_states = SmallMap::new();
         allocation.allocated_resources = Arc::default();
     }
@@ -369,31 +370,31 @@ mod tests {
 
     use super::*;
 
-    fn shared(assigned: AssignedAllocation) -> SharedAllocState {
+    fn shared(assignment: AssignedAllocation) -> SharedAllocState {
         let directory = AllocationDirectory::new(Path::new("/nowhere"), AllocationId::NONE);
-        let shared = SharedAllocState::new(directory, Arc::new(assigned), mpsc::channel(1).0);
-        shared.lock().has_directories = true;
-        shared
+        let shared_state = SharedAllocState::new(directory, Arc::new(assignment), mpsc::channel(1).0);
+        shared_state.lock().has_directories = true;
+        shared_state
     }
 
     #[test]
     fn task_is_unstarted_if_it_is_not_dead_and_has_no_process() {
-        let shared = shared(AssignedAllocation::default());
+        let shared_state = shared(AssignedAllocation::default());
         let is_unstarted = |state| {
             let task = TaskState { state, ..TaskState::default() };
-            shared.lock().client_state.task_states = [(SharedStr::from("t"), task)].into();
-            shared.lock().has_unstarted_task()
+            shared_state.lock().client_state.task_states = [(SharedStr::from("t"), task)].into();
+            shared_state.lock().has_unstarted_task()
         };
         // A task can be recorded as running after a power loss.
         let states = [TaskStatus::Pending, TaskStatus::Running, TaskStatus::Dead];
         assert_eq!(states.map(is_unstarted), [true, true, false]);
-        shared.mark_terminal(Time(1));
+        shared_state.mark_terminal(Time(1));
         assert!(!is_unstarted(TaskStatus::Pending));
     }
 
     #[test]
     fn a_failed_image_pull_does_not_block_image_collection() {
-        let shared = shared(AssignedAllocation::default());
+        let shared_state = shared(AssignedAllocation::default());
         for (operation, is_unstarted) in [("pull", false), ("load", false), ("use", true)] {
             let error = PrepareError::Image {
                 operation,
@@ -404,8 +405,8 @@ mod tests {
             .to_string();
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with_detail(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
-            shared.lock().client_state.task_states = [(SharedStr::from("t"), task)].into();
-            assert_eq!(shared.lock().has_unstarted_task(), is_unstarted, "{operation}");
+            shared_state.lock().client_state.task_states = [(SharedStr::from("t"), task)].into();
+            assert_eq!(shared_state.lock().has_unstarted_task(), is_unstarted, "{operation}");
         }
     }
 
@@ -415,13 +416,13 @@ mod tests {
             let task_states = SmallMap::from([(SharedStr::from("t"), TaskState::default())]);
             AssignedAllocation { allocation: Allocation { task_states, ..Allocation::default() }, job: None }
         };
-        let shared = shared(assignment());
-        let task_state_count = || shared.lock().assigned.allocation.task_states.len();
-        shared.set_assignment(assignment(), UpdateKind::Change);
+        let shared_state = shared(assignment());
+        let task_state_count = || shared_state.lock().assignment.allocation.task_states.len();
+        shared_state.set_assignment(assignment(), AssignmentReason::Change);
         assert_eq!(task_state_count(), 1);
-        shared.mark_terminal(Time(1));
+        shared_state.mark_terminal(Time(1));
         assert_eq!(task_state_count(), 0);
-        shared.set_assignment(assignment(), UpdateKind::Resync);
+        shared_state.set_assignment(assignment(), AssignmentReason::Resync);
         assert_eq!(task_state_count(), 0);
     }
 }

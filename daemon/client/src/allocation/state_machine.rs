@@ -388,10 +388,10 @@ impl AllocationStateMachine {
             // The healthy deadline and `max_run_duration` count from now.
             AllocationInput::Resume => {
                 (self.suspended, self.start_time, self.delay_until) = (false, now, self.delay_until.min(now));
-                self.tasks.values_mut().for_each(|task| task.resume(now));
+                self.tasks.values_mut().for_each(|task| task.resume_after_boot(now));
                 if self.stop_stage == StopStage::None && self.any_alive(|rules| rules.role == LifecycleRole::Main) {
                     // Prestart tasks rerun after a power loss too, because their output may not have reached the disk.
-                    self.tasks.values_mut().for_each(TaskStateMachine::suspend);
+                    self.tasks.values_mut().for_each(TaskStateMachine::suspend_until_boot);
                 }
             }
             AllocationInput::Restart(task_name) => {
@@ -427,7 +427,7 @@ impl AllocationStateMachine {
             AllocationInput::SetupFailed(error) => {
                 if std::mem::take(&mut self.suspended) {
                     // Nothing is running, whatever phase the tasks were in at the power loss.
-                    self.tasks.values_mut().for_each(TaskStateMachine::suspend);
+                    self.tasks.values_mut().for_each(TaskStateMachine::suspend_until_boot);
                 }
                 self.tasks.values_mut().for_each(|task| task.fail_setup(&error, now));
             }
@@ -483,7 +483,7 @@ impl AllocationStateMachine {
             (self.stop_cause, self.stop_stage) = (StopCause::None, StopStage::Done);
             return;
         }
-        self.tasks.values_mut().for_each(TaskStateMachine::suspend);
+        self.tasks.values_mut().for_each(TaskStateMachine::suspend_until_boot);
         (self.stop_cause, self.stop_stage, self.kill_mode, self.delay_until) =
             (StopCause::None, StopStage::None, KillMode::None, Time(0));
         self.suspended = true;
@@ -504,7 +504,7 @@ impl AllocationStateMachine {
         let Some(task) = self.tasks.get_mut(name) else { return };
         match task.handle(input, now, seed) {
             // The task waits until the servers confirm the allocation, and then starts in lifecycle order.
-            Some(Action::Start) if self.suspended => task.suspend(),
+            Some(Action::Start) if self.suspended => task.suspend_until_boot(),
             Some(action) => actions.push(TaskAction { task: name.clone(), action }),
             None => {}
         }

@@ -22,7 +22,7 @@ pub fn move_from_previous(
     let tasks: Vec<_> = names.filter(|name| is_directory(&from.task(name).local)).collect();
     // Create directories first, so that on a full disk no file has moved yet.
     for name in &tasks {
-        to.build_task_root(name)?;
+        to.create_task_root(name)?;
     }
     rename_directory(&from.shared_dir().join("data"), &to.shared_dir().join("data"))?;
     for name in tasks {
@@ -62,11 +62,11 @@ mod tests {
         let test_dir = TempDir::new("previous");
         let directory_for = |id: u8| AllocationDirectory::new(test_dir.path(), AllocationId::from_random([id; 16]));
         let (old, new) = (directory_for(1), directory_for(2));
-        old.build(DirAccess::Host).unwrap();
-        new.build(DirAccess::Host).unwrap();
+        old.build(DirAccess::HostPaths).unwrap();
+        new.build(DirAccess::HostPaths).unwrap();
         fs::write(old.shared_dir().join("data/kept"), "kept").unwrap();
         for task in ["a", "b"] {
-            old.build_task_root(task).unwrap();
+            old.create_task_root(task).unwrap();
         }
         fs::create_dir(old.task("a").local).unwrap();
         fs::write(old.task("a").local.join("mine"), "mine").unwrap();
@@ -92,8 +92,8 @@ mod tests {
         let test_dir = TempDir::new("previous");
         let directory_for = |id: u8| AllocationDirectory::new(test_dir.path(), AllocationId::from_random([id; 16]));
         let (old, new) = (directory_for(1), directory_for(2));
-        old.build(DirAccess::Host).unwrap();
-        new.build(DirAccess::Host).unwrap();
+        old.build(DirAccess::HostPaths).unwrap();
+        new.build(DirAccess::HostPaths).unwrap();
         fs::write(old.shared_dir().join("data/kept"), "kept").unwrap();
         fs::create_dir_all(old.task("a").local).unwrap();
         fs::write(new.task("a").root, "").unwrap();

@@ -296,7 +296,7 @@ impl TaskStateMachine {
     }
 
     /// Expires pending delays after a boot, when the clock may be behind the persisted times.
-    pub fn resume(&mut self, now: Time) {
+    pub fn resume_after_boot(&mut self, now: Time) {
         self.stored.delay_until = self.stored.delay_until.min(now);
         self.stored.restart_interval_start = self.stored.restart_interval_start.min(now);
     }
@@ -312,7 +312,7 @@ impl TaskStateMachine {
 
     /// After a stop for a host shutdown, resets the task so that it runs again after the boot, unless it is a main task
     /// that had finished by itself.
-    pub fn suspend(&mut self) {
+    pub fn suspend_until_boot(&mut self) {
         let was_done =
             self.stored.kill_mode == KillMode::None && self.rules.role == LifecycleRole::Main && self.is_dead();
         if !was_done {

@@ -17,11 +17,11 @@ use nomadd_supervisor::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use self::driver::Attempt;
+use self::driver::StartAttempt;
 use crate::allocation::shared::{RunnerMessage, RunningTask, SharedAllocState, find_task};
 use crate::allocation::task::StartFailure;
 use crate::context::Context;
-use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{self, AllocHandle, PrestartOutput, PrestartReason, TaskHandle, TaskHook};
 
 /// The state of a task that the allocation's runner requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,14 +52,14 @@ impl TaskControl {
     pub fn spawn(
         async_tasks: &Tasks,
         context: &Arc<Context>,
-        shared: &Arc<SharedAllocState>,
+        shared_state: &Arc<SharedAllocState>,
         name: &SharedStr,
         adopted: Option<Handle>,
     ) -> Self {
         let (desired, receiver) = watch::channel(DesiredState::default());
         let runner = TaskRunner {
             context: Arc::clone(context),
-            shared: Arc::clone(shared),
+            shared_state: Arc::clone(shared_state),
             name: name.clone(),
             hooks: Vec::new(),
             desired: receiver,
@@ -103,7 +103,7 @@ enum StartError {
 
 struct TaskRunner {
     context: Arc<Context>,
-    shared: Arc<SharedAllocState>,
+    shared_state: Arc<SharedAllocState>,
     name: SharedStr,
     /// Empty while the task is dead.
     hooks: Vec<(Box<dyn TaskHook>, TaskHandle)>,
@@ -115,10 +115,10 @@ struct TaskRunner {
 
 impl TaskRunner {
     async fn run(mut self, adopted: Option<Handle>) {
-        let mut running = adopted.map(|process| (process, TaskOrigin::AlreadyRunning));
+        let mut running = adopted.map(|process| (process, PrestartReason::AlreadyRunning));
         loop {
-            if let Some((process, origin)) = running.take() {
-                self.supervise(&process, origin).await;
+            if let Some((process, prestart_reason)) = running.take() {
+                self.supervise(&process, prestart_reason).await;
             }
             let (starts, has_hooks) = (self.handled_starts, !self.hooks.is_empty());
             let needs_action = |desired: &DesiredState| {
@@ -127,7 +127,7 @@ impl TaskRunner {
             let desired = wait_for(&mut self.desired, needs_action).await;
             if desired.start_requests != starts && !desired.exit_runner {
                 // The future is boxed so that a running task does not hold the memory of its start.
-                running = Box::pin(self.start(desired)).await.map(|process| (process, TaskOrigin::Start));
+                running = Box::pin(self.start(desired)).await.map(|process| (process, PrestartReason::Start));
                 continue;
             }
             for (mut hook, task) in std::mem::take(&mut self.hooks).into_iter().rev() {
@@ -140,11 +140,11 @@ impl TaskRunner {
     }
 
     fn build_hooks(&mut self) {
-        let assigned = self.shared.assigned();
-        let Some(task) = find_task(&assigned, &self.name).filter(|_| self.hooks.is_empty()) else { return };
-        let Some(job) = assigned.job.as_deref() else { return };
+        let assignment = self.shared_state.assignment();
+        let Some(task) = find_task(&assignment, &self.name).filter(|_| self.hooks.is_empty()) else { return };
+        let Some(job) = assignment.job.as_deref() else { return };
         for hook in hooks::task::build(&self.context, job, task) {
-            let handle = AllocHandle::new(&self.context, &self.shared, hook.name()).task(&self.name);
+            let handle = AllocHandle::new(&self.context, &self.shared_state, hook.name()).task(&self.name);
             self.hooks.push((hook, handle));
         }
     }
@@ -152,30 +152,33 @@ impl TaskRunner {
     /// Starts the task, and reports the outcome.
     async fn start(&mut self, desired: DesiredState) -> Option<Handle> {
         (self.handled_starts, self.handled_updates) = (desired.start_requests, desired.update_requests);
-        let attempt = Attempt { restarts: desired.restarts, resumed_from: None };
-        let started = match self.prestart(TaskOrigin::Start).await {
-            Ok(start) => {
-                driver::start(&self.context, &self.shared, &self.name, start, attempt).await.map_err(StartError::Failed)
-            }
+        let attempt = StartAttempt { restarts: desired.restarts, resumed_from: None };
+        let started = match self.prestart(PrestartReason::Start).await {
+            Ok(start) => driver::start(&self.context, &self.shared_state, &self.name, start, attempt)
+                .await
+                .map_err(StartError::Failed),
             Err(error) => Err(error),
         };
         let name = self.name.clone();
         if let Ok((process, _)) = &started {
             // The `poststart` hooks may run commands in the task before the allocation's runner has read the message.
-            self.shared.lock().running.insert(name.clone(), RunningTask { handle: process.clone(), usage: None });
+            self.shared_state
+                .lock()
+                .running
+                .insert(name.clone(), RunningTask { handle: process.clone(), previous_usage: None });
         }
         let (message, process) = match started {
             Ok((process, warnings)) => (RunnerMessage::TaskStarted(name, process.clone(), warnings), Some(process)),
             Err(StartError::Failed(failure)) => (RunnerMessage::StartFailed(name, failure), None),
             Err(StartError::Cancelled) => (RunnerMessage::StartCancelled(name), None),
         };
-        drop(self.shared.runner_inbox.send(message).await);
+        drop(self.shared_state.runner_inbox.send(message).await);
         process
     }
 
-    async fn prestart(&mut self, origin: TaskOrigin) -> Result<TaskStart, StartError> {
+    async fn prestart(&mut self, prestart_reason: PrestartReason) -> Result<PrestartOutput, StartError> {
         self.build_hooks();
-        let mut start = TaskStart::new(origin);
+        let mut start = PrestartOutput::new(prestart_reason);
         for (hook, task) in &mut self.hooks {
             let is_cancellable = hook.is_cancellable();
             let outcome = tokio::select! {
@@ -185,10 +188,10 @@ impl TaskRunner {
                 }
                 outcome = hook.prestart(task, &mut start) => outcome,
             };
-            match (outcome, origin) {
+            match (outcome, prestart_reason) {
                 (Ok(()), _) => {}
-                (Err(failure), TaskOrigin::Start) => return Err(StartError::Failed(failure)),
-                (Err(failure), TaskOrigin::AlreadyRunning) => {
+                (Err(failure), PrestartReason::Start) => return Err(StartError::Failed(failure)),
+                (Err(failure), PrestartReason::AlreadyRunning) => {
                     task.emit(TaskEventKind::HookFailed, format!("{}: {}", hook.name(), failure.message)).await;
                 }
             }
@@ -197,27 +200,28 @@ impl TaskRunner {
     }
 
     /// Supervises a process until it exits, and reports the exit.
-    async fn supervise(&mut self, process: &Handle, origin: TaskOrigin) {
+    async fn supervise(&mut self, process: &Handle, prestart_reason: PrestartReason) {
         self.build_hooks();
-        let (context, shared, name) = (Arc::clone(&self.context), Arc::clone(&self.shared), self.name.clone());
-        let emit = |event| drop(shared.runner_inbox.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
+        let (context, shared_state, name) =
+            (Arc::clone(&self.context), Arc::clone(&self.shared_state), self.name.clone());
+        let emit = |event| drop(shared_state.runner_inbox.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
         let mut exit = tokio::select! {
-            exit = driver::wait_exit(&context, &shared, &name, process, &emit) => exit,
-            () = self.follow_desired_state(process, origin) => return,
+            exit = driver::wait_exit(&context, &shared_state, &name, process, &emit) => exit,
+            () = self.follow_desired_state(process, prestart_reason) => return,
         };
         for (hook, task) in self.hooks.iter_mut().rev() {
             hook.exited(task).await;
         }
-        driver::explain_exit(&context, &shared.directory, &mut exit).await;
-        driver::destroy_task(&context, &shared.assigned(), &name).await;
-        drop(shared.runner_inbox.send(RunnerMessage::TaskExited(name, exit)).await);
+        driver::explain_exit(&context, &shared_state.directory, &mut exit).await;
+        driver::destroy_task(&context, &shared_state.assignment(), &name).await;
+        drop(shared_state.runner_inbox.send(RunnerMessage::TaskExited(name, exit)).await);
     }
 
     /// Runs the hooks of a running process, and stops it on request. Returns only when the runner is to exit.
-    async fn follow_desired_state(&mut self, process: &Handle, origin: TaskOrigin) {
-        let run_poststart = match origin {
-            TaskOrigin::Start => !self.desired.borrow().killing,
-            TaskOrigin::AlreadyRunning => Box::pin(self.prestart(origin)).await.is_ok(),
+    async fn follow_desired_state(&mut self, process: &Handle, prestart_reason: PrestartReason) {
+        let run_poststart = match prestart_reason {
+            PrestartReason::Start => !self.desired.borrow().killing,
+            PrestartReason::AlreadyRunning => Box::pin(self.prestart(prestart_reason)).await.is_ok(),
         };
         if run_poststart {
             for (hook, task) in &mut self.hooks {
@@ -242,7 +246,7 @@ impl TaskRunner {
         }
         let desired = wait_for(&mut self.desired, |desired| desired.stop.is_some() || desired.exit_runner).await;
         if let Some((signal, timeout)) = desired.stop {
-            let (runner, name) = (&self.shared.runner_inbox, &self.name);
+            let (runner, name) = (&self.shared_state.runner_inbox, &self.name);
             let emit = |event| drop(runner.try_send(RunnerMessage::DriverEvent(name.clone(), event)));
             Box::pin(process::stop(process, signal, timeout, emit)).await;
         }

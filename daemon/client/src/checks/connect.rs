@@ -55,7 +55,7 @@ pub async fn tcp(endpoint: &Endpoint) -> Result<TcpStream, ProbeError> {
 }
 
 /// Opens a connection, with TLS if there are settings for it. `protocol` is offered by ALPN.
-pub async fn stream(endpoint: &Endpoint, tls: Option<&Tls>, protocol: &[u8]) -> Result<Stream, ProbeError> {
+pub async fn open_stream(endpoint: &Endpoint, tls: Option<&Tls>, protocol: &[u8]) -> Result<Stream, ProbeError> {
     let stream = tcp(endpoint).await?;
     // Without `TCP_NODELAY`, a request that is written in parts waits for a delayed ACK; the check works either way.
     drop(stream.set_nodelay(true));

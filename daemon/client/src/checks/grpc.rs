@@ -33,7 +33,7 @@ pub async fn probe(endpoint: &Endpoint, tls: Option<&Tls>, service: &str) -> Res
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(Full::new(encode_frame(&HealthCheckRequest { service: service.to_owned() })))?;
-    let stream = connect::stream(endpoint, tls, b"h2").await?;
+    let stream = connect::open_stream(endpoint, tls, b"h2").await?;
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
     let failure = |reason: String| CheckResult::new(CheckState::Critical, &format!("nomad: {reason}"));

@@ -46,7 +46,7 @@ fn evaluate_response(status: StatusCode, body: &[u8], provider: Provider) -> Che
 
 async fn send_request(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
     let request = build_request(probe)?;
-    let stream = connect::stream(&probe.endpoint, probe.https.then_some(&probe.tls), b"http/1.1").await?;
+    let stream = connect::open_stream(&probe.endpoint, probe.https.then_some(&probe.tls), b"http/1.1").await?;
     let options = Options { max_buffer: Some(MAX_BUFFER_BYTES), ..Options::default() };
     let (head, body) = nomadd_http1::send(stream, request, options).await?.into_parts();
     Ok(Response::from_parts(head, read_body_prefix(body).await))

@@ -21,7 +21,7 @@ const MAX_FIRST_DELAY: Duration = Duration::from_secs(5);
 /// Runs a check until the future is dropped. `owner` is the task that declares the service, or `None` for the group.
 pub async fn run(alloc: AllocHandle, owner: ServiceOwner, spec: Arc<CheckSpec>) {
     let (registered_at, mut consecutive_results) = (Instant::now(), ConsecutiveResults::default());
-    let mut restart_tracker = spec.restart.map(|rule| CheckRestartTracker::new(rule, spec.interval));
+    let mut restart_tracker = spec.restart.map(|check_restart| CheckRestartTracker::new(check_restart, spec.interval));
     // The jitter keeps the checks of a restored node from all running at the same moment.
     let max_delay = (spec.interval / 2).min(MAX_FIRST_DELAY);
     sleep(max_delay / 2 + alloc.runtime().random.jitter(max_delay / 2)).await;

@@ -14,7 +14,7 @@ use super::job_table::attach_jobs;
 use crate::allocation::disk_migration::MAX_PREDECESSORS;
 use crate::allocation::runner::{self, AllocRunner, MemoryGate, Predecessor, RunnerOrigin, StartBarrier};
 use crate::allocation::shared::{
-    FileAccessGuard, RunnerMessage, SharedAllocState, UpdateKind, is_canary, job_and_group,
+    AssignmentReason, FileAccessGuard, RunnerMessage, SharedAllocState, is_canary, job_and_group,
 };
 use crate::updates::Urgency;
 
@@ -27,24 +27,24 @@ impl ClientInner {
     pub fn known_allocations(&self) -> Vec<KnownAllocation> {
         let allocations: Vec<Arc<SharedAllocState>> =
             self.lock_allocations().values().take(MAX_KNOWN_ALLOCATIONS).cloned().collect();
-        let known = allocations.iter().map(|shared| {
-            let view = shared.lock();
-            KnownAllocation::new(&view.assigned.allocation, view.client_state.client_status)
+        let known = allocations.iter().map(|shared_state| {
+            let view = shared_state.lock();
+            KnownAllocation::new(&view.assignment.allocation, view.client_state.client_status)
         });
         known.collect()
     }
 
     /// Reconstructs the assignment that a server omitted because it is unchanged.
     fn cached_assignment(&self, id: AllocationId) -> Option<AssignedAllocation> {
-        let shared = self.shared_alloc(id).ok()?;
-        let view = shared.lock();
-        let mut assigned = AssignedAllocation::clone(&view.assigned);
-        assigned.allocation.client_status = view.client_state.client_status;
+        let shared_state = self.shared_alloc(id).ok()?;
+        let view = shared_state.lock();
+        let mut assignment = AssignedAllocation::clone(&view.assignment);
+        assignment.allocation.client_status = view.client_state.client_status;
         if let Some(health) = &view.client_state.deployment_status {
-            let canary = is_canary(&assigned);
-            assigned.allocation.deployment_status = Some(AllocDeploymentStatus { canary, ..health.clone() });
+            let canary = is_canary(&assignment);
+            assignment.allocation.deployment_status = Some(AllocDeploymentStatus { canary, ..health.clone() });
         }
-        Some(assigned)
+        Some(assignment)
     }
 
     /// Applies an assignment message from a server.
@@ -56,19 +56,22 @@ impl ClientInner {
         if full {
             to_remove.extend(self.unlisted_allocations(&changed, index, cluster_created_at));
         }
-        let update_kind = if full { UpdateKind::Resync } else { UpdateKind::Change };
+        let update_kind = if full { AssignmentReason::Resync } else { AssignmentReason::Change };
         // Existing allocations come first, because new ones wait for those that stop.
         let (existing, mut new): (Vec<_>, Vec<_>) = {
             let local = self.lock_allocations();
-            changed.into_iter().partition(|assigned| local.contains_key(&assigned.allocation.id))
+            changed.into_iter().partition(|assignment| local.contains_key(&assignment.allocation.id))
         };
         // A successor comes after the allocation whose files it takes over.
-        new.sort_by_key(|assigned| assigned.allocation.create_index);
+        new.sort_by_key(|assignment| assignment.allocation.create_index);
         // New allocations also wait for the removed ones, whose files are deleted last because a new one may take them
         // over.
-        to_remove.iter().filter_map(|id| self.shared_alloc(*id).ok()).for_each(|shared| shared.mark_deleted());
-        for assigned in existing.into_iter().chain(new) {
-            self.assign(assigned, update_kind);
+        to_remove
+            .iter()
+            .filter_map(|id| self.shared_alloc(*id).ok())
+            .for_each(|shared_state| shared_state.mark_deleted());
+        for assignment in existing.into_iter().chain(new) {
+            self.assign(assignment, update_kind);
         }
         for id in to_remove {
             self.remove(id);
@@ -85,51 +88,51 @@ impl ClientInner {
         index: u64,
         cluster_created_at: Time,
     ) -> Vec<AllocationId> {
-        let listed: BTreeSet<AllocationId> = assignments.iter().map(|assigned| assigned.allocation.id).collect();
-        let oldest = assignments.iter().map(|assigned| assigned.allocation.create_time).min();
+        let listed: BTreeSet<AllocationId> = assignments.iter().map(|assignment| assignment.allocation.id).collect();
+        let oldest = assignments.iter().map(|assignment| assignment.allocation.create_time).min();
         let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let mut to_remove = Vec::new();
-        for shared in allocations.into_iter().filter(|shared| !listed.contains(&shared.id)) {
-            let assigned = Arc::clone(&shared.lock().assigned);
-            let (create_index, create_time) = (assigned.allocation.create_index, assigned.allocation.create_time);
+        for shared_state in allocations.into_iter().filter(|shared_state| !listed.contains(&shared_state.id)) {
+            let assignment = Arc::clone(&shared_state.lock().assignment);
+            let (create_index, create_time) = (assignment.allocation.create_index, assignment.allocation.create_time);
             let predates_cluster = assignments.is_empty() && create_time < cluster_created_at.0;
             let server_should_know = create_index <= index && !predates_cluster;
             if server_should_know || oldest.is_some_and(|oldest| oldest < create_time) {
-                to_remove.push(shared.id);
+                to_remove.push(shared_state.id);
             } else {
-                tracing::warn!(id = %shared.id, index, create_index, "the servers of a new cluster do not list an allocation; it keeps running");
+                tracing::warn!(id = %shared_state.id, index, create_index, "the servers of a new cluster do not list an allocation; it keeps running");
             }
         }
         to_remove
     }
 
-    fn assign(self: &Arc<Self>, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
-        let id = assigned.allocation.id;
-        let previous = assigned.allocation.previous_allocation;
+    fn assign(self: &Arc<Self>, mut assignment: AssignedAllocation, update_kind: AssignmentReason) {
+        let id = assignment.allocation.id;
+        let previous = assignment.allocation.previous_allocation;
         if let Some(files_owner) = self.lock_never_started().get(&previous) {
-            assigned.allocation.previous_allocation = *files_owner;
+            assignment.allocation.previous_allocation = *files_owner;
         }
         let existing = self.lock_allocations().get(&id).cloned();
-        if let Some(shared) = existing {
-            if update_kind == UpdateKind::Resync && !assigned.allocation.client_status.is_terminal() {
-                self.resend_terminal_state(&shared);
+        if let Some(shared_state) = existing {
+            if update_kind == AssignmentReason::Resync && !assignment.allocation.client_status.is_terminal() {
+                self.resend_terminal_state(&shared_state);
             }
-            shared.set_assignment(assigned, update_kind);
+            shared_state.set_assignment(assignment, update_kind);
             return;
         }
-        if assigned.allocation.client_status.is_terminal() || self.host_shutdown.load(Ordering::Acquire) {
-            self.record_never_started(&assigned.allocation);
+        if assignment.allocation.client_status.is_terminal() || self.host_shutdown.load(Ordering::Acquire) {
+            self.record_never_started(&assignment.allocation);
             return;
         }
         // A stopped allocation still goes through its start barrier (the wait for other allocations) if it was to take
         // over files or wait for others. Its successor waits only for it, and the servers reassign its resources as
         // soon as it is terminal.
         let must_wait = || {
-            let barrier = self.start_barrier(&assigned);
+            let barrier = self.start_barrier(&assignment);
             let any_stopping = barrier.stopping.iter().any(|alloc| !alloc.runner_inbox.is_closed());
             any_stopping || barrier.disk_source.is_some() || barrier.remote_predecessor.is_some()
         };
-        if assigned.allocation.desired_status.is_terminal() && !must_wait() {
+        if assignment.allocation.desired_status.is_terminal() && !must_wait() {
             // It never started here, so it is complete at once.
             let update = AllocationUpdate {
                 id,
@@ -138,11 +141,11 @@ impl ClientInner {
                 time: self.context.runtime.clock.now(),
                 ..AllocationUpdate::default()
             };
-            self.context.updates.put(update, Urgency::Immediate);
+            self.context.updates.enqueue(update, Urgency::Immediate);
             return;
         }
-        let barrier = self.start_barrier(&assigned);
-        self.spawn_runner(assigned, RunnerOrigin::New(barrier));
+        let barrier = self.start_barrier(&assignment);
+        self.spawn_runner(assignment, RunnerOrigin::New(barrier));
     }
 
     /// Records that the files of an allocation which was lost before it started are still with its predecessor, so that
@@ -162,42 +165,42 @@ impl ClientInner {
 
     /// Reports a terminal allocation again to servers that have lost its state, as after a snapshot restore. A live
     /// runner does this itself.
-    fn resend_terminal_state(&self, shared: &SharedAllocState) {
+    fn resend_terminal_state(&self, shared_state: &SharedAllocState) {
         let client_state = {
-            let view = shared.lock();
+            let view = shared_state.lock();
             view.terminated_at.is_some().then(|| view.client_state.clone())
         };
         if let Some(client_state) = client_state {
             let time = self.context.runtime.clock.now();
-            self.context.updates.put(AllocationUpdate { time, ..client_state }, Urgency::Immediate);
+            self.context.updates.enqueue(AllocationUpdate { time, ..client_state }, Urgency::Immediate);
         }
     }
 
     /// Spawns the runner of a new or restored allocation.
-    pub(crate) fn spawn_runner(self: &Arc<Self>, assigned: AssignedAllocation, origin: RunnerOrigin) {
-        let id = assigned.allocation.id;
-        match AllocRunner::new(Arc::clone(&self.context), assigned, &origin) {
-            Ok((runner, shared)) => {
-                self.lock_allocations().insert(id, shared);
+    pub(crate) fn spawn_runner(self: &Arc<Self>, assignment: AssignedAllocation, origin: RunnerOrigin) {
+        let id = assignment.allocation.id;
+        match AllocRunner::new(Arc::clone(&self.context), assignment, &origin) {
+            Ok((runner, shared_state)) => {
+                self.lock_allocations().insert(id, shared_state);
                 self.context.runtime.tasks.spawn(TaskKind::AllocationRunner, runner.run(origin));
             }
             Err(error) => {
                 tracing::error!(%id, %error, "cannot add an allocation");
                 let now = self.context.runtime.clock.now();
-                self.context.updates.put(runner::failure_update(id, &error.to_string(), now), Urgency::Immediate);
+                self.context.updates.enqueue(runner::failure_update(id, &error.to_string(), now), Urgency::Immediate);
             }
         }
     }
 
     /// Determines what a new allocation must wait for.
-    fn start_barrier(&self, assigned: &AssignedAllocation) -> StartBarrier {
-        let Some((_, group)) = job_and_group(assigned) else { return StartBarrier::default() };
-        let (new, disk) = (&assigned.allocation, &group.ephemeral_disk);
+    fn start_barrier(&self, assignment: &AssignedAllocation) -> StartBarrier {
+        let Some((_, group)) = job_and_group(assignment) else { return StartBarrier::default() };
+        let (new, disk) = (&assignment.allocation, &group.ephemeral_disk);
         let previous = new.previous_allocation;
         let allocations = self.lock_allocations();
         let has_volumes = runner::writes_to_volumes(group);
         let must_wait_for = |other: &&Arc<SharedAllocState>| {
-            let old = Arc::clone(&other.lock().assigned);
+            let old = Arc::clone(&other.lock().assignment);
             let share_volumes =
                 has_volumes && job_and_group(&old).is_some_and(|(_, group)| runner::writes_to_volumes(group));
             runner::must_wait_for(&old.allocation, new, share_volumes)
@@ -224,17 +227,17 @@ impl ClientInner {
     /// Stops an allocation that the servers have deleted, and removes its files.
     fn remove(self: &Arc<Self>, id: AllocationId) {
         self.lock_never_started().remove(&id);
-        let Some(shared) = self.lock_allocations().remove(&id) else { return };
+        let Some(shared_state) = self.lock_allocations().remove(&id) else { return };
         let mut deleted = self.lock_deleted();
-        deleted.push(Arc::clone(&shared));
+        deleted.push(Arc::clone(&shared_state));
         deleted.retain(|alloc| !alloc.runner_inbox.is_closed());
         drop(deleted);
         self.context.updates.forget(id);
         let context = Arc::clone(&self.context);
         // A busy runner must not block the others.
         self.context.runtime.tasks.spawn(TaskKind::Background, async move {
-            if shared.runner_inbox.send(RunnerMessage::Remove).await.is_err() {
-                runner::remove_allocation(&context, &shared).await;
+            if shared_state.runner_inbox.send(RunnerMessage::Remove).await.is_err() {
+                runner::remove_allocation(&context, &shared_state).await;
             }
         });
     }
@@ -247,7 +250,7 @@ pub(crate) fn predecessors(
     newest: AllocationId,
 ) -> Vec<(Arc<SharedAllocState>, FileAccessGuard)> {
     let chain = std::iter::successors(allocations.get(&newest), |alloc| {
-        let previous = alloc.lock().assigned.allocation.previous_allocation;
+        let previous = alloc.lock().assignment.allocation.previous_allocation;
         allocations.get(&previous)
     });
     chain.take(MAX_PREDECESSORS).map_while(|alloc| Some((Arc::clone(alloc), alloc.try_hold_files()?))).collect()

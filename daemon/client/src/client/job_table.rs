@@ -18,8 +18,8 @@ pub(super) fn attach_jobs(encoded: &[Bytes], changed: &mut [AssignedAllocation])
             Err(error) => tracing::error!(%error, "cannot decode a job received from a server"),
         }
     }
-    for assigned in changed.iter_mut().filter(|assigned| assigned.job.is_none()) {
-        assigned.job = table.job_for(&assigned.allocation);
+    for assignment in changed.iter_mut().filter(|assignment| assignment.job.is_none()) {
+        assignment.job = table.job_for(&assignment.allocation);
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
     fn assignments_with_jobs(groups: usize, group_versions: &[(&str, u64)]) -> Vec<AssignedAllocation> {
         let group = |number| TaskGroup { name: format!("g{number}").into(), ..TaskGroup::default() };
         let job = Job { version: 3, task_groups: (0..groups).map(group).collect(), ..Job::default() };
-        let assigned = group_versions.iter().map(|&(group, job_version)| AssignedAllocation {
+        let assignment = group_versions.iter().map(|&(group, job_version)| AssignedAllocation {
             allocation: Allocation {
                 namespace: job.namespace.clone(),
                 task_group: group.into(),
@@ -79,9 +79,9 @@ mod tests {
             },
             job: None,
         });
-        let mut assigned: Vec<_> = assigned.collect();
-        attach_jobs(&[Bytes(nomadd_rpc::encode(&job).unwrap())], &mut assigned);
-        assigned
+        let mut assignment: Vec<_> = assignment.collect();
+        attach_jobs(&[Bytes(nomadd_rpc::encode(&job).unwrap())], &mut assignment);
+        assignment
     }
 
     #[test]

@@ -94,10 +94,10 @@ fn topology(
 /// reserved another core would fail to start or run on all of them.
 fn cgroup_cores(cgroups: &Path, parent: &str) -> Option<BTreeSet<u16>> {
     let parent_path = Path::new(parent.trim_matches('/'));
-    let version_2 = [parent_path, Path::new("")].map(|path| cgroups.join(path).join("cpuset.cpus.effective"));
-    let version_1 =
+    let cgroup_v2_files = [parent_path, Path::new("")].map(|path| cgroups.join(path).join("cpuset.cpus.effective"));
+    let cgroup_v1_files =
         [parent_path, Path::new("")].map(|path| cgroups.join("cpuset").join(path).join("cpuset.effective_cpus"));
-    let lists = version_2.into_iter().chain(version_1).filter_map(|file| fs::read_to_string(file).ok());
+    let lists = cgroup_v2_files.into_iter().chain(cgroup_v1_files).filter_map(|file| fs::read_to_string(file).ok());
     lists.filter_map(|list| parse_core_list(&list)).find(|cores| !cores.is_empty())
 }
 

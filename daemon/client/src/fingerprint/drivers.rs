@@ -1,10 +1,10 @@
 //! The task drivers of this node.
 
-use nomadd_driver::{Fingerprint, Registry};
+use nomadd_driver::{DriverRegistry, Fingerprint};
 use nomadd_model::{DriverInfo, Node, Time};
 
 /// Adds every known driver, and the attribute `driver.<name>` of those that work.
-pub fn fingerprint(node: &mut Node, drivers: &Registry, now: Time) {
+pub fn fingerprint(node: &mut Node, drivers: &DriverRegistry, now: Time) {
     for (name, driver_fingerprint) in drivers.fingerprint() {
         let Fingerprint { detected, healthy, description, attributes } = driver_fingerprint;
         if detected && healthy {

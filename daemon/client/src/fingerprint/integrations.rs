@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use nomadd_discovery::upstream::Consul;
+use nomadd_discovery::external_consul::Consul;
 use nomadd_runtime::Backoff;
 
 use crate::context::Context;
@@ -56,7 +56,7 @@ async fn vault_attributes(vault: &Vault) -> Result<Attributes, VaultError> {
     Ok(attributes)
 }
 
-async fn consul_attributes(consul: &Consul) -> Result<Attributes, nomadd_discovery::upstream::ConsulError> {
+async fn consul_attributes(consul: &Consul) -> Result<Attributes, nomadd_discovery::external_consul::ConsulError> {
     let agent = consul.agent_info().await?;
     let attributes = [
         ("consul.datacenter", agent.datacenter),

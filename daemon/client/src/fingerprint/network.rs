@@ -72,14 +72,14 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
 
 /// Polls the host's addresses, because DHCP may be slower than the agent after a boot, and may change the address
 /// later. New allocations get the current ones.
-pub async fn watch_addresses(context: Arc<Context>, registrations: watch::Sender<u64>) {
+pub async fn watch_addresses(context: Arc<Context>, registration_count: watch::Sender<u64>) {
     loop {
         let pool_context = Arc::clone(&context);
         if let Ok(true) = context.file_io_pool.run(move || refresh_addresses(&pool_context)).await {
             tracing::info!("the host's addresses have changed");
             // Resetting the count closes the node's RPC streams to the servers first. With another network card, the
             // servers would mistake them for those of a cloned node.
-            registrations.send_replace(0);
+            registration_count.send_replace(0);
             context.node_meta.request_registration();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -89,11 +89,11 @@ pub async fn watch_addresses(context: Arc<Context>, registrations: watch::Sender
 /// Updates the node's addresses, and returns whether they changed.
 fn refresh_addresses(context: &Context) -> bool {
     let interfaces = list_interfaces(&context.config);
-    let route_interface = context.uplink.find(&interfaces);
+    let uplink = context.uplink.find(&interfaces);
     let update_addresses = |node: &mut Node| {
         let has_default_interface =
-            route_interface.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
-        if !has_default_interface || set_addresses(node, &context.config, &interfaces, route_interface).is_err() {
+            uplink.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
+        if !has_default_interface || set_addresses(node, &context.config, &interfaces, uplink).is_err() {
             update_secondary_interfaces(node, &context.config, &interfaces);
         }
     };
@@ -112,9 +112,9 @@ fn refresh_addresses(context: &Context) -> bool {
 /// a default route: DHCP may not have finished, and existing addresses, such as a bridge's, may be unreachable.
 pub fn current_addresses(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
     let interfaces = list_interfaces(&context.config);
-    let route_interface = context.uplink.find(&interfaces)?;
+    let uplink = context.uplink.find(&interfaces)?;
     let mut node = Node::clone(&context.node());
-    set_addresses(&mut node, &context.config, &interfaces, Some(route_interface)).ok()?;
+    set_addresses(&mut node, &context.config, &interfaces, Some(uplink)).ok()?;
     Some((node, interfaces.into_iter().flat_map(|interface| interface.addresses).collect()))
 }
 
@@ -123,9 +123,9 @@ fn set_addresses(
     node: &mut Node,
     config: &ClientConfig,
     interfaces: &[Interface],
-    route_interface: Option<&Interface>,
+    uplink: Option<&Interface>,
 ) -> Result<(), FingerprintError> {
-    let chosen = choose_default_interface(interfaces, config, route_interface)?;
+    let chosen = choose_default_interface(interfaces, config, uplink)?;
     node.node_resources.networks.retain(|network| network.mode != HOST_MODE);
     node.node_resources.node_networks.retain(|network| network.mode != HOST_MODE);
     // The preferred family is first.
@@ -221,7 +221,7 @@ fn add_host_networks(node: &mut Node, config: &ClientConfig) {
 fn choose_default_interface<'a>(
     interfaces: &'a [Interface],
     config: &ClientConfig,
-    route_interface: Option<&'a Interface>,
+    uplink: Option<&'a Interface>,
 ) -> Result<Option<&'a Interface>, FingerprintError> {
     let by_name = |name: &str| interfaces.iter().find(|interface| interface.name == name);
     if let Some(name) = config.network_interface.as_deref().filter(|name| !name.is_empty()) {
@@ -233,7 +233,7 @@ fn choose_default_interface<'a>(
         return Ok(by_name("lo"));
     }
     let first = || interfaces.iter().find(|interface| interface.name != "lo");
-    Ok(route_interface.or_else(first).or_else(|| by_name("lo")))
+    Ok(uplink.or_else(first).or_else(|| by_name("lo")))
 }
 
 /// The remembered uplink if it has an address, else the interface of the default route.

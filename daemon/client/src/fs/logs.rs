@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nomadd_model::{Bytes, StreamFrame};
-use nomadd_supervisor::logs::{self, LogFile, Stream};
+use nomadd_supervisor::logs::{self, LogFile, OutputStream};
 
 use crate::fs::confined::ConfinedRoot;
 use crate::fs::follow::{PollBackoff, resolve_offset};
@@ -18,9 +18,9 @@ const LOG_DIR: &str = "alloc/logs";
 pub struct LogStream {
     root: ConfinedRoot,
     task: String,
-    stream: Stream,
+    stream: OutputStream,
     follow: FollowMode,
-    files: AllocationFiles,
+    allocation_files: AllocationFiles,
     current: Option<CurrentFile>,
     /// The index of the file to open next, while none is open.
     next_index: u64,
@@ -40,7 +40,7 @@ struct CurrentFile {
 }
 
 /// The log files of a task's stdout or stderr, looked up in a directory that was resolved beneath the allocation's.
-fn list_log_files(root: &ConfinedRoot, task: &str, stream: Stream) -> Result<Vec<LogFile>, FsError> {
+fn list_log_files(root: &ConfinedRoot, task: &str, stream: OutputStream) -> Result<Vec<LogFile>, FsError> {
     let directory = match root.open_directory(LOG_DIR) {
         Ok(directory) => directory,
         Err(FsError::NotFound { .. }) => return Ok(Vec::new()),
@@ -72,29 +72,29 @@ impl LogStream {
     pub(super) async fn open(
         root: ConfinedRoot,
         task: &str,
-        stream: Stream,
+        stream: OutputStream,
         origin: OffsetOrigin,
         offset: i64,
         follow: FollowMode,
-        files: AllocationFiles,
+        allocation_files: AllocationFiles,
     ) -> Result<Self, FsError> {
         let name = task.to_owned();
-        let log_files = files.run_blocking(move |root| list_log_files(root, &name, stream)).await?;
+        let log_files = allocation_files.run_blocking(move |root| list_log_files(root, &name, stream)).await?;
         let (next_index, start_offset) = locate(&log_files, origin, offset);
         let (task, current, backoff) = (task.to_owned(), None, PollBackoff::new());
-        Ok(Self { root, task, stream, follow, files, current, next_index, start_offset, backoff })
+        Ok(Self { root, task, stream, follow, allocation_files, current, next_index, start_offset, backoff })
     }
 
     /// The next frame, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
         loop {
             // Check before reading, so that output written just before the exit is not missed.
-            let is_finished = self.follow == FollowMode::StopAtEnd || self.files.is_task_dead(&self.task);
+            let is_finished = self.follow == FollowMode::StopAtEnd || self.allocation_files.is_task_dead(&self.task);
             if self.current.is_none() {
                 self.current = self.open_from(self.next_index).await?;
             }
             if let Some(current) = &mut self.current {
-                let pool = &self.files.read_pool;
+                let pool = &self.allocation_files.read_pool;
                 let bytes = read_at(pool, &current.file, &current.path, current.offset, CHUNK_BYTES).await?;
                 if !bytes.is_empty() {
                     self.backoff.reset();
@@ -128,7 +128,7 @@ impl LogStream {
 
     async fn has_file_newer_than(&self, index: u64) -> Result<bool, FsError> {
         let (task, stream) = (self.task.clone(), self.stream);
-        self.files
+        self.allocation_files
             .run_blocking(move |root| {
                 Ok(list_log_files(root, &task, stream)?.last().is_some_and(|newest| newest.index > index))
             })
@@ -139,7 +139,7 @@ impl LogStream {
     async fn open_from(&self, min_index: u64) -> Result<Option<CurrentFile>, FsError> {
         let (task, stream, start_offset) = (self.task.clone(), self.stream, self.start_offset);
         let root = self.root.clone();
-        let opened = self.files.read_pool.run(move || {
+        let opened = self.allocation_files.read_pool.run(move || {
             for file in list_log_files(&root, &task, stream)?.iter().filter(|file| file.index >= min_index) {
                 let name = format!("{LOG_DIR}/{}", logs::file_name(&task, stream, file.index));
                 match root.open(&name) {

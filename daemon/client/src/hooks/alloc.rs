@@ -14,7 +14,7 @@ use crate::hooks::handle::AllocHandle;
 
 /// Why `prerun` is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AllocOrigin {
+pub enum PrerunReason {
     /// The allocation is new on this node.
     Fresh,
     /// The agent was restarted, and tasks may be running. It reattaches to them only after `prerun`, so a hook whose
@@ -47,7 +47,7 @@ pub trait AllocHook: Send + Sync {
         true
     }
     /// Runs before any task starts or is reattached to. It is cancelled when the allocation is stopped.
-    async fn prerun(&mut self, _alloc: &AllocHandle, _origin: AllocOrigin) -> Result<(), SetupError> {
+    async fn prerun(&mut self, _alloc: &AllocHandle, _reason: PrerunReason) -> Result<(), SetupError> {
         Ok(())
     }
     /// Runs when the job was updated in place or the allocation was promoted from canary. It must not wait.

@@ -40,7 +40,7 @@ impl Sandbox {
     /// The path relative to the allocation's directory, if it is lexically beneath it. Symlinks are checked when it is
     /// opened.
     pub fn relative_path(&self, path: &Path) -> Option<PathBuf> {
-        normalize(&self.task_dir.join(path)).strip_prefix(normalize(&self.alloc_dir)).ok().map(Path::to_owned)
+        normalize_path(&self.task_dir.join(path)).strip_prefix(normalize_path(&self.alloc_dir)).ok().map(Path::to_owned)
     }
 
     /// Like `relative_path`, but an absolute path outside the allocation is taken as relative to the task's directory.
@@ -55,7 +55,7 @@ impl Sandbox {
 }
 
 /// Removes `.` and `..` from a path without accessing the file system.
-pub(crate) fn normalize(path: &Path) -> PathBuf {
+pub(crate) fn normalize_path(path: &Path) -> PathBuf {
     let mut normalized = PathBuf::new();
     for component in path.components() {
         match component {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nomadd_driver::docker::DriverEvent;
 use nomadd_model::{AllocationId, Node, Redacted, SecretMap, SharedStr, Task, TaskEvent, TaskEventKind, detail};
-use nomadd_network::Attachment;
+use nomadd_network::NetworkAttachment;
 use nomadd_rpc::{AssignedAllocation, RpcError};
 use nomadd_runtime::{BlockingPool, Runtime, TaskKind};
 use nomadd_supervisor::exec::{ExecOutput, ExecSession};
@@ -28,7 +28,7 @@ use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, TaskDirectory};
 use crate::environment::{Environment, port_map};
-use crate::services::address::{Addresses, NamespaceAddresses};
+use crate::services::address::{AddressSources, NamespaceAddresses};
 use crate::services::registry::ServiceRegistry;
 use crate::services::spec::ServiceOwner;
 use crate::store::{HookKey, StoreError};
@@ -94,26 +94,26 @@ pub enum ScriptError {
 #[derive(Clone, Debug)]
 pub struct AllocHandle {
     context: Arc<Context>,
-    shared: Arc<SharedAllocState>,
+    shared_state: Arc<SharedAllocState>,
     hook_name: &'static str,
 }
 
 impl AllocHandle {
-    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<SharedAllocState>, hook_name: &'static str) -> Self {
-        Self { context: Arc::clone(context), shared: Arc::clone(shared), hook_name }
+    pub(crate) fn new(context: &Arc<Context>, shared_state: &Arc<SharedAllocState>, hook_name: &'static str) -> Self {
+        Self { context: Arc::clone(context), shared_state: Arc::clone(shared_state), hook_name }
     }
 
     /// The allocation's ID.
     pub fn id(&self) -> AllocationId {
-        self.shared.id
+        self.shared_state.id
     }
     /// The allocation and its job as servers last sent them. `allocation::shared::job_and_group` finds the group.
-    pub fn assigned(&self) -> Arc<AssignedAllocation> {
-        self.shared.assigned()
+    pub fn assignment(&self) -> Arc<AssignedAllocation> {
+        self.shared_state.assignment()
     }
     /// The allocation's directories on the host.
     pub fn directory(&self) -> &AllocationDirectory {
-        &self.shared.directory
+        &self.shared_state.directory
     }
     /// The node as it is now.
     pub fn node(&self) -> Arc<Node> {
@@ -129,11 +129,11 @@ impl AllocHandle {
     }
     /// The environment of the group, without task-specific variables.
     pub fn environment(&self) -> Environment {
-        task_env::for_group(&self.context, &self.shared.directory, &self.assigned()).unwrap_or_default()
+        task_env::for_group(&self.context, &self.shared_state.directory, &self.assignment()).unwrap_or_default()
     }
     /// Whether any task of the allocation has a process now.
     pub fn has_running_tasks(&self) -> bool {
-        !self.shared.lock().running.is_empty()
+        !self.shared_state.lock().running.is_empty()
     }
     /// The handle on one of the allocation's tasks.
     pub fn task(&self, name: &str) -> TaskHandle {
@@ -160,11 +160,11 @@ impl AllocHandle {
 
     /// Makes a volume of the group available to the tasks' `volume_mount` blocks, by its name in the job.
     pub fn set_volume(&self, name: &str, volume: MountedVolume) {
-        self.shared.hook_data().volumes.insert(name.to_owned(), volume);
+        self.shared_state.hook_data().volumes.insert(name.to_owned(), volume);
     }
     /// A volume that a hook has made available with `set_volume`.
     pub fn volume(&self, name: &str) -> Option<MountedVolume> {
-        self.shared.hook_data().volumes.get(name).cloned()
+        self.shared_state.hook_data().volumes.get(name).cloned()
     }
 
     /// The state that this hook last saved for the allocation, possibly before an agent restart.
@@ -178,29 +178,29 @@ impl AllocHandle {
 
     /// Records an event on a task, or on all, without waiting. It is dropped if the runner's inbox is full.
     pub(crate) fn try_emit(&self, task: ServiceOwner, kind: TaskEventKind, message: String) {
-        drop(self.shared.runner_inbox.try_send(RunnerMessage::Event(task, self.new_event(kind, message))));
+        drop(self.shared_state.runner_inbox.try_send(RunnerMessage::Event(task, self.new_event(kind, message))));
     }
     /// The allocation's services and checks, locked.
     pub(crate) fn services(&self) -> MutexGuard<'_, ServiceRegistry> {
-        self.shared.services()
+        self.shared_state.services()
     }
     /// Wakes the runner to report the services. A runner whose inbox is full is about to do so anyway.
     pub(crate) fn services_changed(&self) {
-        drop(self.shared.runner_inbox.try_send(RunnerMessage::ServicesChanged));
+        drop(self.shared_state.runner_inbox.try_send(RunnerMessage::ServicesChanged));
     }
     /// The addresses and ports of the task `owner`, or of the group if it is `None`.
-    pub(crate) fn addresses(&self, owner: &ServiceOwner) -> Addresses {
-        let assigned = self.assigned();
-        let namespace_addresses = |current: Option<Arc<Attachment>>| {
+    pub(crate) fn addresses(&self, owner: &ServiceOwner) -> AddressSources {
+        let assignment = self.assignment();
+        let namespace_addresses = |current: Option<Arc<NetworkAttachment>>| {
             let attachment = current.filter(|current| current.namespace.is_some())?;
             Some(NamespaceAddresses { v4: attachment.address.clone(), v6: attachment.address6.clone() })
         };
-        Addresses {
-            resources: network::current_resources(&self.context, &assigned),
+        AddressSources {
+            resources: network::current_resources(&self.context, &assignment),
             task: owner.clone(),
-            alloc: namespace_addresses(network::current_attachment(&self.context, &assigned)),
+            alloc: namespace_addresses(network::current_attachment(&self.context, &assignment)),
             container: namespace_addresses(
-                owner.as_ref().and_then(|task| network::current_container_attachment(&self.context, &assigned, task)),
+                owner.as_ref().and_then(|task| network::current_container_attachment(&self.context, &assignment, task)),
             ),
             port_map: owner.as_ref().map(|task| port_map(&self.task(task).driver_config())).unwrap_or_default(),
         }
@@ -229,7 +229,7 @@ impl AllocHandle {
 
     async fn send(&self, message: RunnerMessage) {
         // The runner is gone only when the allocation is terminal, and then there is nothing left to act on.
-        drop(self.shared.runner_inbox.send(message).await);
+        drop(self.shared_state.runner_inbox.send(message).await);
     }
 }
 
@@ -251,7 +251,7 @@ impl TaskHandle {
     }
     /// A copy of the task's definition in the current version of the job.
     pub fn definition(&self) -> Task {
-        self.alloc.shared.lock().task(&self.name).cloned().unwrap_or_default()
+        self.alloc.shared_state.lock().task(&self.name).cloned().unwrap_or_default()
     }
     /// The task's directories on the host.
     pub fn directory(&self) -> TaskDirectory {
@@ -263,32 +263,32 @@ impl TaskHandle {
     }
     /// The task's `user`, interpolated.
     pub fn user(&self) -> Option<String> {
-        task_env::task_user(&self.alloc.context, &self.alloc.shared, &self.name)
+        task_env::task_user(&self.alloc.context, &self.alloc.shared_state, &self.name)
     }
     /// The task's environment, including what hooks have set. Its paths are those that the task sees.
     pub fn environment(&self) -> Environment {
-        task_env::for_task(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
+        task_env::for_task(&self.alloc.context, &self.alloc.shared_state, &self.name).unwrap_or_default()
     }
     /// The task's environment without what hooks have set.
     pub fn base_environment(&self) -> Environment {
-        task_env::without_hooks(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
+        task_env::without_hooks(&self.alloc.context, &self.alloc.shared_state, &self.name).unwrap_or_default()
     }
     /// Replaces the variables that this hook adds. They override the task's `env`, and reach the next start, the
     /// interpolation of the driver's configuration, scripts and `alloc exec`. They are not persisted: set them again
     /// after an agent restart.
     pub fn set_environment(&self, variables: BTreeMap<String, String>) {
-        let mut data = self.alloc.shared.hook_data();
+        let mut data = self.alloc.shared_state.hook_data();
         data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook_name, variables);
     }
     /// Sets a variable that holds a token. The task's `env` may refer to it or override it. It is not persisted.
     pub fn set_credential_variable(&self, name: &str, value: &str) {
-        let mut data = self.alloc.shared.hook_data();
+        let mut data = self.alloc.shared_state.hook_data();
         data.credentials.entry(self.name.clone()).or_default().variables.insert(name.to_owned(), value.to_owned());
     }
 
     /// Sets the values of the references `${secret.NAME.KEY}`. They are not persisted.
     pub fn set_secrets(&self, secrets: SecretMap) {
-        self.alloc.shared.hook_data().credentials.entry(self.name.clone()).or_default().secrets = secrets;
+        self.alloc.shared_state.hook_data().credentials.entry(self.name.clone()).or_default().secrets = secrets;
     }
 
     /// Requests the task's signed identity of this name from a server.
@@ -298,22 +298,22 @@ impl TaskHandle {
 
     /// The task's `config` block, interpolated.
     pub fn driver_config(&self) -> Value {
-        self.environment().interpolate_value(&Value::Object(self.definition().config))
+        self.environment().interpolate_json(&Value::Object(self.definition().config))
     }
     /// The host paths that the containers of the allocation bind-mount. A file among them must be rewritten in place,
     /// because a container keeps the old file after a rename.
     pub fn bind_sources(&self) -> Vec<PathBuf> {
-        task_env::bind_sources(&self.alloc.context, &self.alloc.shared)
+        task_env::bind_sources(&self.alloc.context, &self.alloc.shared_state)
     }
 
     /// Records an event with a message.
     pub async fn emit(&self, kind: TaskEventKind, message: impl Into<String>) {
-        self.emit_event(self.alloc.new_event(kind, self.alloc.shared.redact(&self.name, message.into()))).await;
+        self.emit_event(self.alloc.new_event(kind, self.alloc.shared_state.redact(&self.name, message.into()))).await;
     }
 
     /// Records an event with a message without waiting. It is dropped if the runner's inbox is full.
     pub fn try_emit(&self, kind: TaskEventKind, message: String) {
-        self.alloc.try_emit(Some(self.name.clone()), kind, self.alloc.shared.redact(&self.name, message));
+        self.alloc.try_emit(Some(self.name.clone()), kind, self.alloc.shared_state.redact(&self.name, message));
     }
     /// Records an event.
     pub async fn emit_event(&self, event: TaskEvent) {
@@ -321,7 +321,7 @@ impl TaskHandle {
     }
     /// Records a message of the task's driver. It is dropped if the runner's inbox is full.
     pub fn emit_driver_message(&self, event: DriverEvent) {
-        drop(self.alloc.shared.runner_inbox.try_send(RunnerMessage::DriverEvent(self.name.clone(), event)));
+        drop(self.alloc.shared_state.runner_inbox.try_send(RunnerMessage::DriverEvent(self.name.clone(), event)));
     }
     /// Restarts the task if it is running. Returns without waiting for the restart.
     pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {
@@ -354,7 +354,7 @@ impl TaskHandle {
     /// Runs a command inside the task, with its environment and user. The command is killed at the timeout or on cancellation.
     pub async fn exec(&self, argv: Vec<String>, timeout: Duration) -> Result<ScriptOutput, ScriptError> {
         let process = self.process().ok_or(ScriptError::NotRunning)?;
-        let request = task_env::exec_request(&self.alloc.context, &self.alloc.shared, &self.name, argv);
+        let request = task_env::exec_request(&self.alloc.context, &self.alloc.shared_state, &self.name, argv);
         let request = request.ok_or(ScriptError::NotRunning)?;
         let run = async { Ok(collect_output(process.exec(request).await?).await) };
         tokio::time::timeout(timeout, run).await.unwrap_or(Err(ScriptError::Timeout(timeout)))
@@ -370,7 +370,7 @@ impl TaskHandle {
     }
 
     fn process(&self) -> Option<Handle> {
-        self.alloc.shared.lock().running.get(&self.name).map(|running| running.handle.clone())
+        self.alloc.shared_state.lock().running.get(&self.name).map(|running| running.handle.clone())
     }
 }
 

@@ -28,7 +28,7 @@ use crate::hooks::handle::TaskHandle;
 
 /// Why `prestart` is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TaskOrigin {
+pub enum PrestartReason {
     /// A process is about to be started, for the first time or again.
     Start,
     /// The process was started before the agent restarted, and is still running. The hook only restores its own state:
@@ -38,9 +38,9 @@ pub enum TaskOrigin {
 
 /// What the `prestart` hooks contribute to one start of a task.
 #[derive(Debug)]
-pub struct TaskStart {
+pub struct PrestartOutput {
     /// Whether a process is started or already running.
-    pub origin: TaskOrigin,
+    pub reason: PrestartReason,
     /// What the driver mounts into the task.
     pub mounts: Vec<TaskVolume>,
     /// The network that the task joins.
@@ -51,10 +51,10 @@ pub struct TaskStart {
     pub warnings: Vec<String>,
 }
 
-impl TaskStart {
+impl PrestartOutput {
     /// A start to which no hook has contributed yet.
-    pub fn new(origin: TaskOrigin) -> Self {
-        Self { origin, mounts: Vec::new(), network: TaskNetwork::default(), image: None, warnings: Vec::new() }
+    pub fn new(reason: PrestartReason) -> Self {
+        Self { reason, mounts: Vec::new(), network: TaskNetwork::default(), image: None, warnings: Vec::new() }
     }
 }
 
@@ -72,7 +72,7 @@ pub trait TaskHook: Send {
     }
     /// Runs before each start, and once for a process that is still running after an agent restart. It is cancelled
     /// when the task is stopped.
-    async fn prestart(&mut self, _task: &TaskHandle, _start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, _task: &TaskHandle, _start: &mut PrestartOutput) -> Result<(), StartFailure> {
         Ok(())
     }
     /// Runs when the process is running: after each start, and after an agent restart.
@@ -90,7 +90,7 @@ pub trait TaskHook: Send {
 /// The hooks that a task uses, in the order of their `prestart`.
 pub(crate) fn build(context: &Arc<Context>, job: &Job, task: &Task) -> Vec<Box<dyn TaskHook>> {
     let vault_session =
-        task.vault.as_ref().and_then(|block| vault::Session::new(&context.vaults, block, &job.vault_namespace));
+        task.vault.as_ref().and_then(|block| vault::VaultSession::new(&context.vaults, block, &job.vault_namespace));
     let hooks = [
         Some(task_dir::hook(context)),
         Some(ports::hook(context)),

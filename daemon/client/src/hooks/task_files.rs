@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::environment::Environment;
 use crate::hooks::TaskHandle;
-use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, normalize};
+use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, normalize_path};
 
 /// The size of the file system of a `private` directory.
 pub(crate) const PRIVATE_TMPFS_MB: i64 = 4;
@@ -54,8 +54,8 @@ pub(crate) async fn write(
 ) -> io::Result<()> {
     let sandbox = task_sandbox(task);
     let path = sandbox.relative_path(path).ok_or_else(|| io::Error::other("the path leaves the task's directory"))?;
-    let host_path = normalize(&sandbox.task_dir.join(&path));
-    let is_bind_mounted = task.bind_sources().iter().any(|source| normalize(source) == host_path);
+    let host_path = normalize_path(&sandbox.task_dir.join(&path));
+    let is_bind_mounted = task.bind_sources().iter().any(|source| normalize_path(source) == host_path);
     let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
     let (output, random) =
         (OutputFile { path, content, permissions, replace }, task.alloc().runtime().random.next_u64());
@@ -74,13 +74,13 @@ pub(crate) async fn write_token(task: &TaskHandle, path: &Path, token: &str) -> 
     let is_isolated = matches!(driver.as_str(), "exec" | "java");
     // Other users cannot enter a container's directory or a `secrets` directory, and the task's user may not be known
     // yet.
-    let permissions = if is_container || is_isolated && task.user().is_none() && normalize(path).starts_with("secrets")
-    {
-        Permissions { mode: 0o644, ..AGENT_ONLY }
-    } else {
-        let owner = user_ids(task, task.user().or(is_isolated.then(|| "nobody".to_owned()))).await?;
-        Permissions { uid: owner.map(|(uid, _)| uid), gid: owner.map(|(_, gid)| gid), ..AGENT_ONLY }
-    };
+    let permissions =
+        if is_container || is_isolated && task.user().is_none() && normalize_path(path).starts_with("secrets") {
+            Permissions { mode: 0o644, ..AGENT_ONLY }
+        } else {
+            let owner = user_ids(task, task.user().or(is_isolated.then(|| "nobody".to_owned()))).await?;
+            Permissions { uid: owner.map(|(uid, _)| uid), gid: owner.map(|(_, gid)| gid), ..AGENT_ONLY }
+        };
     write(task, path, token.into(), permissions).await
 }
 

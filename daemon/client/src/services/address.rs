@@ -16,7 +16,7 @@ pub struct NamespaceAddresses {
 
 /// Everything that determines the addresses of a group's or task's services.
 #[derive(Clone, Debug, Default)]
-pub struct Addresses {
+pub struct AddressSources {
     /// The ports of the allocation, with the host's current addresses.
     pub resources: Arc<AllocatedResources>,
     /// The task, whose own `network` block may define ports too.
@@ -52,7 +52,7 @@ struct Port<'a> {
     to: i64,
 }
 
-impl Addresses {
+impl AddressSources {
     /// The address and port to advertise or to check. `address` is the service's own, which only the mode `auto` uses.
     pub fn resolve(&self, mode: &str, address: &str, label: &str) -> Result<(String, u16), AddressError> {
         let port = self.port(label);
@@ -124,17 +124,17 @@ mod tests {
 
     use super::*;
 
-    fn host_network_addresses() -> Addresses {
+    fn host_network_addresses() -> AddressSources {
         let mut resources = AllocatedResources::default();
         let port = PortMapping { host_ip: "10.0.0.1".into(), label: "http".into(), to: 80, value: 2080 };
         resources.shared.ports = [port].into_iter().collect();
-        Addresses { resources: Arc::new(resources), ..Addresses::default() }
+        AddressSources { resources: Arc::new(resources), ..AddressSources::default() }
     }
 
     #[test]
     fn each_address_mode_picks_its_address_and_port() {
         let alloc = Some(NamespaceAddresses { v4: "172.26.64.2".into(), v6: "fd00::2".into() });
-        let bridged = Addresses { alloc, ..host_network_addresses() };
+        let bridged = AddressSources { alloc, ..host_network_addresses() };
         for (mode, address, label, expected) in [
             ("auto", "", "http", ("10.0.0.1", 2080)),
             ("auto", "example.org", "http", ("example.org", 2080)),

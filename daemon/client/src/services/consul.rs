@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_discovery::upstream::{AgentCheck, AgentService, CheckTarget, Consul, DesiredServices, Registrar};
+use nomadd_discovery::external_consul::{AgentCheck, AgentService, CheckTarget, Consul, DesiredServices, Registrar};
 use nomadd_model::{InstanceCheck, Provider, Redacted, SharedStr, TaskEventKind};
 use tokio::time::{Instant, timeout};
 
@@ -72,7 +72,7 @@ fn desired_services(inner: &ClientInner) -> DesiredServices {
         let is_adoption_finished = alloc_state.is_adoption_finished();
         let registry = alloc_state.services();
         let Some(instances) = registry.instances().filter(|_| is_adoption_finished) else {
-            desired.restoring.insert(alloc_state.id);
+            desired.restoring_allocations.insert(alloc_state.id);
             continue;
         };
         let services = registry.specs().zip(instances).filter(|(spec, _)| spec.instance.provider == Provider::Consul);

@@ -37,7 +37,7 @@ impl Registration {
         for error in errors {
             alloc.try_emit(self.owner.clone(), TaskEventKind::HookFailed, format!("Not registered: {error}"));
         }
-        if spec::service_blocks(&alloc.assigned(), &self.owner).is_empty() {
+        if spec::service_blocks(&alloc.assignment(), &self.owner).is_empty() {
             return self.deregister(alloc);
         }
         let specs: Vec<CheckSpec> = services.iter().flat_map(|service| service.checks.clone()).collect();
@@ -63,16 +63,17 @@ impl Registration {
     }
 
     fn resolve(&self, alloc: &AllocHandle) -> (u64, Vec<ServiceSpec>, Vec<ServiceError>) {
-        let assigned = alloc.assigned();
-        let job_version = assigned.allocation.job_version;
-        if spec::service_blocks(&assigned, &self.owner).is_empty() {
+        let assignment = alloc.assignment();
+        let job_version = assignment.allocation.job_version;
+        if spec::service_blocks(&assignment, &self.owner).is_empty() {
             return (job_version, Vec::new(), Vec::new());
         }
         let environment =
             self.owner.as_ref().map_or_else(|| alloc.environment(), |task| alloc.task(task).environment());
         let (node, addresses) = (alloc.node(), alloc.addresses(&self.owner));
         let (owner, environment, addresses) = (&self.owner, &environment, &addresses);
-        let (services, errors) = Workload { assigned: &assigned, node: &node, owner, environment, addresses }.resolve();
+        let (services, errors) =
+            Workload { assignment: &assignment, node: &node, owner, environment, addresses }.resolve();
         (job_version, services, errors)
     }
 }

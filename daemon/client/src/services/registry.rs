@@ -59,9 +59,9 @@ pub struct ServiceRegistry {
     checks: BTreeMap<String, CheckEntry>,
     never_passed: BTreeSet<String>,
     /// The states that an earlier agent saved, until their checks are registered again.
-    restored: BTreeMap<String, SavedCheck>,
+    saved_checks: BTreeMap<String, SavedCheck>,
     /// Owners whose services the servers still have, and which have not registered with this agent yet.
-    restoring: BTreeSet<ServiceOwner>,
+    awaited_owners: BTreeSet<ServiceOwner>,
     revision: u64,
 }
 
@@ -74,14 +74,14 @@ impl ServiceRegistry {
     /// Loads the state that an earlier agent saved. Nothing is reported until each of `owners` is registered or
     /// removed.
     pub fn restore(&mut self, saved: SavedChecks, owners: Vec<ServiceOwner>) {
-        (self.restored, self.never_passed) = (saved.states, saved.never_passed.into_iter().collect());
-        self.restoring = owners.into_iter().collect();
+        (self.saved_checks, self.never_passed) = (saved.states, saved.never_passed.into_iter().collect());
+        self.awaited_owners = owners.into_iter().collect();
         self.revision += 1;
     }
 
     /// The state to persist; `None` while services are being restored.
     pub fn to_saved(&self) -> Option<SavedChecks> {
-        self.restoring.is_empty().then(|| SavedChecks {
+        self.awaited_owners.is_empty().then(|| SavedChecks {
             states: self.checks.iter().map(|(id, check)| (id.clone(), check.saved.clone())).collect(),
             never_passed: self.never_passed.iter().cloned().collect(),
         })
@@ -97,7 +97,7 @@ impl ServiceRegistry {
     ) {
         let mut previous = self.take_checks(owner);
         for spec in services.iter().flat_map(|service| &service.checks) {
-            let restored = self.restored.remove(&spec.id).filter(|_| origin == RegistrationOrigin::AlreadyRunning);
+            let restored = self.saved_checks.remove(&spec.id).filter(|_| origin == RegistrationOrigin::AlreadyRunning);
             let existing = previous.remove(&spec.id).or(restored.map(|saved| CheckEntry { saved, latest: None }));
             if existing.is_none() && origin == RegistrationOrigin::AlreadyRunning {
                 // The task was started by a release that ran no checks, and an upgrade must not restart it.
@@ -110,13 +110,13 @@ impl ServiceRegistry {
             self.checks.insert(spec.id.clone(), existing.unwrap_or_else(initial));
         }
         self.owners.insert(owner.clone(), OwnerServices { job_version, services });
-        self.restoring.remove(owner);
+        self.awaited_owners.remove(owner);
         self.revision += 1;
     }
 
     /// Removes the services of an owner, and returns whether that changed anything.
     pub fn deregister(&mut self, owner: &ServiceOwner) -> bool {
-        let changed = self.restoring.remove(owner) | self.owners.contains_key(owner);
+        let changed = self.awaited_owners.remove(owner) | self.owners.contains_key(owner);
         self.take_checks(owner);
         self.revision += u64::from(changed);
         changed
@@ -124,7 +124,7 @@ impl ServiceRegistry {
 
     /// Stops waiting for an owner that has nothing to restore.
     pub fn skip_restore(&mut self, owner: &ServiceOwner) {
-        self.revision += u64::from(self.restoring.remove(owner));
+        self.revision += u64::from(self.awaited_owners.remove(owner));
     }
 
     fn take_checks(&mut self, owner: &ServiceOwner) -> BTreeMap<String, CheckEntry> {
@@ -175,7 +175,7 @@ impl ServiceRegistry {
             checks: service.checks.iter().map(check).collect(),
             ..service.instance.clone()
         };
-        self.restoring.is_empty().then(|| self.specs().map(instance).collect())
+        self.awaited_owners.is_empty().then(|| self.specs().map(instance).collect())
     }
 
     /// The services of an owner whose checks keep the allocation from being healthy; `None` until that version of the job is

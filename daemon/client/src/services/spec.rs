@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use crate::allocation::assignment::{find_task, is_canary, job_and_group};
 use crate::checks::spec::{CheckSpec, Endpoint, HttpProbe, OnUpdate, Probe, RestartRule, Thresholds, Tls};
 use crate::environment::Environment;
-use crate::services::address::{AddressError, Addresses};
+use crate::services::address::{AddressError, AddressSources};
 
 /// The shortest interval and timeout of a check. Servers accept none below a second.
 const MIN_PERIOD: std::time::Duration = std::time::Duration::from_millis(10);
@@ -73,7 +73,7 @@ pub enum CheckError {
 /// A group or task whose services are resolved.
 pub struct Workload<'a> {
     /// The allocation and its job.
-    pub assigned: &'a AssignedAllocation,
+    pub assignment: &'a AssignedAllocation,
     /// The node.
     pub node: &'a Node,
     /// The task or the group.
@@ -81,23 +81,23 @@ pub struct Workload<'a> {
     /// The environment for interpolation.
     pub environment: &'a Environment,
     /// Its addresses and ports.
-    pub addresses: &'a Addresses,
+    pub addresses: &'a AddressSources,
 }
 
 /// The `service` blocks of a task or of the group.
-pub fn service_blocks<'a>(assigned: &'a AssignedAllocation, owner: &ServiceOwner) -> &'a [Service] {
+pub fn service_blocks<'a>(assignment: &'a AssignedAllocation, owner: &ServiceOwner) -> &'a [Service] {
     let services = match owner {
-        Some(task) => find_task(assigned, task).map(|task| task.services.as_slice()),
-        None => job_and_group(assigned).map(|(_, group)| group.services.as_slice()),
+        Some(task) => find_task(assignment, task).map(|task| task.services.as_slice()),
+        None => job_and_group(assignment).map(|(_, group)| group.services.as_slice()),
     };
     services.unwrap_or_default()
 }
 
 /// The group and those of its tasks that have services.
-pub fn owners(assigned: &AssignedAllocation) -> Vec<ServiceOwner> {
-    let tasks = job_and_group(assigned).into_iter().flat_map(|(_, group)| &group.tasks);
+pub fn service_owners(assignment: &AssignedAllocation) -> Vec<ServiceOwner> {
+    let tasks = job_and_group(assignment).into_iter().flat_map(|(_, group)| &group.tasks);
     let candidates = [None].into_iter().chain(tasks.map(|task| Some(task.name.clone())));
-    candidates.filter(|owner| !service_blocks(assigned, owner).is_empty()).collect()
+    candidates.filter(|owner| !service_blocks(assignment, owner).is_empty()).collect()
 }
 
 impl Workload<'_> {
@@ -105,7 +105,7 @@ impl Workload<'_> {
     pub fn resolve(&self) -> (Vec<ServiceSpec>, Vec<ServiceError>) {
         let (mut services, mut errors) = (Vec::new(), Vec::new());
         let mut seen = BTreeMap::<SharedStr, usize>::new();
-        for block in service_blocks(self.assigned, self.owner) {
+        for block in service_blocks(self.assignment, self.owner) {
             let resolved = self.resolve_instance(block).and_then(|mut instance| {
                 // Services may share a name and a port and differ in their tags.
                 let count = seen.entry(instance.id.clone()).and_modify(|count| *count += 1).or_insert(1);
@@ -135,14 +135,14 @@ impl Workload<'_> {
     }
 
     fn resolve_instance(&self, service: &Service) -> Result<ServiceInstance, ServiceError> {
-        let allocation = &self.assigned.allocation;
+        let allocation = &self.assignment.allocation;
         let (name, label) = (self.interpolate(&service.name), self.interpolate(&service.port_label));
         let address = self.addresses.resolve(&service.address_mode, &self.interpolate(&service.address), &label);
         let (address, port) = address.map_err(|error| ServiceError::Address(name.clone(), error))?;
         if name.contains(char::is_control) || address.contains(char::is_control) {
             return Err(ServiceError::ControlCharacter(name));
         }
-        let canary = is_canary(self.assigned);
+        let canary = is_canary(self.assignment);
         let tags = if canary && !service.canary_tags.is_empty() { &service.canary_tags } else { &service.tags };
         let meta = if canary && !service.canary_meta.is_empty() { &service.canary_meta } else { &service.meta };
         let extras = ServiceExtras {
@@ -275,10 +275,10 @@ impl Workload<'_> {
     }
 
     fn script_task(&self, task_name: &str) -> Option<SharedStr> {
-        match (self.owner, job_and_group(self.assigned)?.1.tasks.as_slice()) {
+        match (self.owner, job_and_group(self.assignment)?.1.tasks.as_slice()) {
             (Some(task), _) => Some(task.clone()),
             (None, [only]) if task_name.is_empty() => Some(only.name.clone()),
-            (None, _) => find_task(self.assigned, task_name).map(|task| task.name.clone()),
+            (None, _) => find_task(self.assignment, task_name).map(|task| task.name.clone()),
         }
     }
 }

@@ -34,14 +34,14 @@ impl Storage {
 
     /// Waits until a restore of each recorded host volume has been attempted since the agent started.
     pub(crate) async fn wait_for_host_volumes(&self) {
-        drop(self.host_restored.subscribe().wait_for(|restored| *restored).await);
+        drop(self.host_volumes_restored.subscribe().wait_for(|restored| *restored).await);
     }
 
     pub(super) async fn start_host_volumes(self: &Arc<Self>) -> Result<(), StorageError> {
         let (storage, recorded) = (Arc::clone(self), self.host_volumes.stored_volumes().await?);
         self.runtime.tasks.spawn(TaskKind::Background, async move {
             let (mut failed, ()) = tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_plugins());
-            storage.host_restored.send_replace(true);
+            storage.host_volumes_restored.send_replace(true);
             let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.random, 0.25);
             while !failed.is_empty() {
                 backoff.sleep().await;
@@ -53,7 +53,7 @@ impl Storage {
     }
 
     pub(super) async fn create_host_volume(&self, volume: HostVolume) -> Result<VolumeOutcome, StorageError> {
-        self.check_name(&volume)?;
+        self.check_static_name_conflict(&volume)?;
         let volume = self.host_volumes.create(volume).await?;
         self.advertise(&volume);
         Ok(VolumeOutcome { host_path: volume.host_path, capacity: volume.capacity_bytes, ..VolumeOutcome::default() })
@@ -80,13 +80,13 @@ impl Storage {
 
     async fn restore(&self, volume: &HostVolume) -> Result<(), StorageError> {
         if let Some(volume) = self.host_volumes.restore(volume).await? {
-            self.check_name(&volume)?;
+            self.check_static_name_conflict(&volume)?;
             self.advertise(&volume);
         }
         Ok(())
     }
 
-    fn check_name(&self, HostVolume { name, .. }: &HostVolume) -> Result<(), StorageError> {
+    fn check_static_name_conflict(&self, HostVolume { name, .. }: &HostVolume) -> Result<(), StorageError> {
         if self.node.get().host_volumes.get(name).is_some_and(|existing| existing.id.is_empty()) {
             let message = format!("this node's configuration has a host_volume {name:?}; choose another name");
             return Err(StorageError::Invalid(message));

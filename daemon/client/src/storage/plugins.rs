@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use nomadd_volume::csi::{Plugin, PluginRole};
-use nomadd_volume::{mount, path_component};
+use nomadd_volume::{escape_path_component, mount};
 
 use crate::storage::{Storage, StorageError};
 
 impl Storage {
     /// The directory in which one instance of a plugin creates its socket.
     pub(crate) fn socket_dir(&self, instance: &str) -> PathBuf {
-        self.csi_dir.join("plugins").join(path_component(instance))
+        self.csi_dir.join("plugins").join(escape_path_component(instance))
     }
 
     /// A number that is higher for an instance that starts later.
@@ -40,7 +40,7 @@ impl Storage {
     pub(crate) async fn create_base_dir(&self, plugin_id: &str) -> Result<(), StorageError> {
         let _guard = self.base_dirs_lock.lock().await;
         let create = |path: &Path| create_private_dir(path).and_then(|()| mount::make_shared(path));
-        self.run_io("create a shared mount at", self.publisher.base_dir(plugin_id), create).await
+        self.run_io("create a shared mount at", self.volume_publisher.base_dir(plugin_id), create).await
     }
 
     /// Removes the shared mounts that no plugin or volume needs any more. For a client that stops with all its tasks.

@@ -15,7 +15,8 @@ const MIN_MARGIN: Duration = Duration::from_secs(2);
 pub(crate) struct Lease {
     pub granted_at: Time,
     /// The TTL in seconds from `granted_at`; 0 if it never expires.
-    pub seconds: u64,
+    #[serde(rename = "seconds")]
+    pub ttl_seconds: u64,
     /// The TTL of the first grant, which each renewal requests again.
     pub increment: u64,
     pub renewable: bool,
@@ -32,8 +33,8 @@ pub(crate) enum LeaseAction {
 impl Lease {
     /// The lease in the `auth` part of a response, or in a response itself.
     pub fn from_grant(grant: &Value, now: Time) -> Self {
-        let seconds = grant["lease_duration"].as_u64().unwrap_or(0);
-        Self { granted_at: now, seconds, increment: seconds, renewable: grant["renewable"] == true }
+        let ttl_seconds = grant["lease_duration"].as_u64().unwrap_or(0);
+        Self { granted_at: now, ttl_seconds, increment: ttl_seconds, renewable: grant["renewable"] == true }
     }
 
     /// The lease of a secret. One without a lease is read again at the expiry in its content, or else after `default`.
@@ -46,27 +47,27 @@ impl Lease {
         // Static credentials are rotated at the end of their `ttl`, and the new ones exist only after that.
         let rotation_ttl = data["ttl"].as_u64().filter(|_| data.get("last_vault_rotation").is_some());
         let rotation_ttl = rotation_ttl.map(|ttl| (ttl + 1).saturating_mul(10).div_ceil(9) + MIN_MARGIN.as_secs());
-        let seconds = Some(lease.seconds).filter(|seconds| *seconds > 0).or(certificate_ttl).or(rotation_ttl);
+        let seconds = Some(lease.ttl_seconds).filter(|seconds| *seconds > 0).or(certificate_ttl).or(rotation_ttl);
         let seconds = seconds.unwrap_or(default.as_secs().max(1));
-        Self { seconds, increment: seconds, ..lease }
+        Self { ttl_seconds: seconds, increment: seconds, ..lease }
     }
 
     pub fn renewed(self, seconds: u64, now: Time) -> Self {
-        Self { granted_at: now, seconds: seconds.max(1), ..self }
+        Self { granted_at: now, ttl_seconds: seconds.max(1), ..self }
     }
 
     pub fn is_expired(&self, now: Time) -> bool {
-        self.seconds > 0 && saturating_add_duration(self.granted_at, Duration::from_secs(self.seconds)) <= now
+        self.ttl_seconds > 0 && saturating_add_duration(self.granted_at, Duration::from_secs(self.ttl_seconds)) <= now
     }
 
     /// The next action. A renewal that grants less than was requested has reached the maximum TTL, so a replacement
     /// follows.
     pub fn next_action(&self) -> LeaseAction {
-        let ttl = Duration::from_secs(self.seconds);
+        let ttl = Duration::from_secs(self.ttl_seconds);
         let time_after = |wait: Duration| saturating_add_duration(self.granted_at, wait.max(MIN_WAIT));
         if ttl.is_zero() {
             LeaseAction::Never
-        } else if self.renewable && self.seconds >= self.increment {
+        } else if self.renewable && self.ttl_seconds >= self.increment {
             LeaseAction::Renew(time_after(ttl / 2))
         } else {
             let margin = (Duration::from_secs(self.increment) / 10).max(MIN_MARGIN).min(ttl / 2);

@@ -12,7 +12,7 @@ use crate::support::{
 use nomadd_client::fs::{FollowMode, FsError, OffsetOrigin};
 use nomadd_model::{AllocationId, ClientStatus, JobType};
 use nomadd_rpc::AssignedAllocation;
-use nomadd_supervisor::logs::Stream;
+use nomadd_supervisor::logs::OutputStream;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tokio::io::AsyncReadExt as _;
@@ -24,13 +24,13 @@ async fn start_sleeping_task(
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script_task(name, &format!("{setup}; exec sleep 1000"))]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     (server, dir, agent, id)
 }
 
 async fn stop_and_clean_up(server: &FakeServer, id: AllocationId, agent: TestAgent) {
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -109,7 +109,7 @@ async fn paths_cannot_escape_the_allocation_directory() {
     // A task that replaces its log directory cannot expose other files.
     fs::rename(root.join("alloc/logs"), root.join("alloc/old")).unwrap();
     symlink("/var/log", root.join("alloc/logs")).unwrap();
-    assert!(files.logs("web", Stream::Stdout, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.is_err());
+    assert!(files.logs("web", OutputStream::Stdout, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.is_err());
     stop_and_clean_up(&server, id, agent).await;
 }
 
@@ -123,9 +123,10 @@ async fn logs_are_followed_across_rotation_until_the_task_exits() {
     let mut task = script_task("t", &command);
     task.log_config.max_files = 10;
     let id = server.assign(allocation(JobType::Batch, vec![task]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     let files = agent.client.files(id).unwrap();
-    let mut logs = files.logs("t", Stream::Stdout, OffsetOrigin::Start, 0, FollowMode::WaitForData).await.unwrap();
+    let mut logs =
+        files.logs("t", OutputStream::Stdout, OffsetOrigin::Start, 0, FollowMode::WaitForData).await.unwrap();
     let first = logs.next().await.unwrap().unwrap();
     assert_eq!((first.data.0.as_slice(), first.offset), (&b"begin\n"[..], 6));
     assert_eq!(first.file, "alloc/logs/t.stdout.0");
@@ -139,10 +140,11 @@ async fn logs_are_followed_across_rotation_until_the_task_exits() {
     assert_eq!(text.lines().count(), 30_000);
     assert!(text.lines().enumerate().all(|(number, line)| line.starts_with(&format!("{number} "))));
     assert!(names.len() > 1, "{names:?}");
-    let mut tail = files.logs("t", Stream::Stdout, OffsetOrigin::End, 10, FollowMode::StopAtEnd).await.unwrap();
+    let mut tail = files.logs("t", OutputStream::Stdout, OffsetOrigin::End, 10, FollowMode::StopAtEnd).await.unwrap();
     assert_eq!(tail.next().await.unwrap().unwrap().data.0, b"xxxxxxxxx\n");
     assert!(tail.next().await.unwrap().is_none());
-    let unknown = files.logs("nope", Stream::Stdout, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.unwrap_err();
+    let unknown =
+        files.logs("nope", OutputStream::Stdout, OffsetOrigin::Start, 0, FollowMode::StopAtEnd).await.unwrap_err();
     assert_eq!(unknown.to_string(), "unknown task name \"nope\"");
     agent.crash().await;
 }
@@ -200,7 +202,7 @@ async fn an_unresponsive_file_system_blocks_only_its_users() {
     };
     let assert_another_task_runs = async || {
         let id = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
-        server.wait_status(id, ClientStatus::Complete).await;
+        server.wait_for_status(id, ClientStatus::Complete).await;
     };
     let mut blocked_task = script_task("t", "");
     blocked_task
@@ -209,7 +211,9 @@ async fn an_unresponsive_file_system_blocks_only_its_users() {
     let starting = [(); 8].map(|()| server.assign(allocation(JobType::Batch, vec![blocked_task.clone()])));
     for id in starting {
         let setup_message = "Building Task Directory".to_owned();
-        server.wait(id, "the task setup event", |update| event_messages(update, "t").contains(&setup_message)).await;
+        server
+            .wait_for_update(id, "the task setup event", |update| event_messages(update, "t").contains(&setup_message))
+            .await;
     }
     assert_another_task_runs().await;
     let files = agent.client.files(id).unwrap();
@@ -238,10 +242,10 @@ async fn exec_and_stats_work_after_an_agent_crash() {
     let stats = agent.client.allocation_stats(id, None).await.unwrap();
     assert!(stats.tasks["web"].resource_usage.as_ref().unwrap().memory_stats.as_ref().unwrap().rss > 0);
     assert!(!stats.tasks["web"].pids.is_empty());
-    let host = agent.client.stats().await;
+    let host = agent.client.host_stats().await;
     assert!(host.memory.unwrap().total > 0 && !host.cpu.is_empty() && host.alloc_dir_stats.unwrap().size > 0);
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     let error = agent.client.exec(id, "web", argv, None).await.unwrap_err();
     assert_eq!(error.to_string(), "task \"web\" is not running.");
     agent.crash().await;
@@ -265,9 +269,9 @@ async fn restart_and_signal_reach_tasks_and_report_errors() {
     let restarted = |update: &nomadd_rpc::AllocationUpdate| {
         update.task_states["web"].restarts == 1 && update.client_status == ClientStatus::Running
     };
-    server.wait(id, "the restart", restarted).await;
+    server.wait_for_update(id, "the restart", restarted).await;
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     let error = agent.client.restart(id, None).await.unwrap_err().to_string();
     assert_eq!(error, "restart of an alloc that should not run");
     agent.crash().await;
@@ -281,11 +285,11 @@ async fn gc_skips_files_needed_by_a_migration_or_replacement() {
     let migrating = server.assign(allocation(JobType::Batch, vec![writer.clone()]));
     let sticky =
         server.assign(allocation_with(JobType::Batch, vec![writer], |group, _| group.ephemeral_disk.sticky = true));
-    server.wait_status(migrating, ClientStatus::Complete).await;
-    server.wait_status(sticky, ClientStatus::Complete).await;
-    let mut chunks = agent.client.snapshot(migrating).await.unwrap();
+    server.wait_for_status(migrating, ClientStatus::Complete).await;
+    server.wait_for_status(sticky, ClientStatus::Complete).await;
+    let mut chunks = agent.client.ephemeral_disk_archive(migrating).await.unwrap();
     let other = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
-    server.wait_status(other, ClientStatus::Complete).await;
+    server.wait_for_status(other, ClientStatus::Complete).await;
     let exists = |id| dir.path().join(format!("alloc/{id}")).exists();
     let collect_until_removed = async |id| {
         while exists(id) {
@@ -340,7 +344,7 @@ async fn an_interrupted_migration_is_retried() {
     let full_response = snapshot_response();
     server.set_snapshot_responses(vec![full_response[..full_response.len() / 2].to_vec(), full_response]);
     let id = server.assign(successor_of(AllocationId([7; 16])));
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -350,10 +354,10 @@ async fn migration_skips_a_predecessor_stopped_before_it_got_the_files() {
     let agent = TestAgent::start(&server, &dir).await;
     let first = server.assign(successor_of(AllocationId([7; 16])));
     server.stop(first);
-    server.wait_status(first, ClientStatus::Complete).await;
+    server.wait_for_status(first, ClientStatus::Complete).await;
     server.set_snapshot_responses(vec![snapshot_response()]);
     let second = server.assign(successor_of(first));
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -364,8 +368,8 @@ async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
     let predecessor = AllocationId([7; 16]);
     let first = server.assign(successor_of(predecessor));
     server.stop(first);
-    server.wait_status(first, ClientStatus::Complete).await;
-    let result = agent.client.snapshot(first).await;
+    server.wait_for_status(first, ClientStatus::Complete).await;
+    let result = agent.client.ephemeral_disk_archive(first).await;
     assert!(matches!(result, Err(FsError::HeldByPredecessor(found)) if found == predecessor), "{result:?}");
     // The other node redirects too. The response is queued twice, because the first allocation's request may still
     // consume one.
@@ -373,7 +377,7 @@ async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
     let redirect = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
     server.set_snapshot_responses(vec![redirect.clone().into_bytes(), redirect.into_bytes(), snapshot_response()]);
     let second = server.assign(successor_of(AllocationId([8; 16])));
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -392,7 +396,7 @@ async fn migration_works_when_the_node_was_lost_before_it_received_the_successor
         snapshot_response(),
     ]);
     let id = server.assign(successor_of(lost));
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -402,7 +406,7 @@ async fn migration_skips_predecessors_lost_in_a_power_failure() {
     let agent = TestAgent::start(&server, &dir).await;
     let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![writer]));
-    server.wait_status(first, ClientStatus::Complete).await;
+    server.wait_for_status(first, ClientStatus::Complete).await;
     // Two consecutive allocations without local state.
     let last = (0..2).fold(first, |previous, _| {
         let mut lost = successor_of(previous);
@@ -410,7 +414,7 @@ async fn migration_skips_predecessors_lost_in_a_power_failure() {
         server.assign(lost)
     });
     let next = server.assign(successor_of(last));
-    server.wait_status(next, ClientStatus::Complete).await;
+    server.wait_for_status(next, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -422,15 +426,15 @@ async fn migration_skips_a_predecessor_that_failed_to_take_the_files() {
     for subpath in ["", "/alloc/logs"] {
         let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
         let first = server.assign(allocation(JobType::Batch, vec![writer]));
-        server.wait_status(first, ClientStatus::Complete).await;
+        server.wait_for_status(first, ClientStatus::Complete).await;
         let second = successor_of(first);
         let blocker = dir.path().join(format!("alloc/{}{subpath}", second.allocation.id));
         fs::create_dir_all(blocker.parent().unwrap()).unwrap();
         fs::write(blocker, "").unwrap();
         let second = server.assign(second);
-        server.wait_status(second, ClientStatus::Failed).await;
+        server.wait_for_status(second, ClientStatus::Failed).await;
         let third = server.assign(successor_of(second));
-        server.wait_status(third, ClientStatus::Complete).await;
+        server.wait_for_status(third, ClientStatus::Complete).await;
     }
     agent.crash().await;
 }
@@ -446,16 +450,18 @@ async fn a_successor_waits_for_disk_space_and_keeps_the_files() {
     let agent = TestAgent::start(&server, &dir).await;
     let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![writer]));
-    server.wait_status(first, ClientStatus::Complete).await;
+    server.wait_for_status(first, ClientStatus::Complete).await;
     let paths = (0..).map(|number| disk.join(format!("full.{number}")));
     let filler_files: Vec<PathBuf> = paths.take_while(|path| fs::write(path, "").is_ok()).collect();
     let second = server.assign(successor_of(first));
     let is_waiting_event = |text: &String| text.starts_with("Waiting for free disk space");
-    server.wait(second, "the waiting event", |update| event_messages(update, "t").iter().any(is_waiting_event)).await;
+    server
+        .wait_for_update(second, "the waiting event", |update| event_messages(update, "t").iter().any(is_waiting_event))
+        .await;
     // The servers garbage collect it after an hour.
     server.remove(first);
     filler_files.iter().for_each(|path| fs::remove_file(path).unwrap());
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     agent.crash().await;
     unmount(&disk, UnmountFlags::DETACH).unwrap();
 }
@@ -466,13 +472,13 @@ async fn files_of_an_allocation_with_corrupt_state_reach_its_successor() {
     let agent = TestAgent::start(&server, &dir).await;
     let writer = script_task("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![writer]));
-    server.wait_status(first, ClientStatus::Complete).await;
+    server.wait_for_status(first, ClientStatus::Complete).await;
     agent.crash().await;
     server.remove_without_notifying(first);
     fs::write(dir.path().join(format!("client/allocations/{first}/allocation")), "").unwrap();
     let agent = TestAgent::start(&server, &dir).await;
     let second = server.assign(successor_of(first));
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -485,9 +491,9 @@ async fn terminal_allocations_are_collected_above_the_limit_or_on_request() {
     };
     let agent = TestAgent::start_with(&server, &dir, low_limit).await;
     let running = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    server.wait_status(running, ClientStatus::Running).await;
+    server.wait_for_status(running, ClientStatus::Running).await;
     let finished = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
-    server.wait_status(finished, ClientStatus::Complete).await;
+    server.wait_for_status(finished, ClientStatus::Complete).await;
     wait_until("the files to be removed", || !dir.path().join(format!("alloc/{finished}")).exists()).await;
     assert_eq!(agent.client.allocations(), [running]);
     let error = agent.client.collect_allocation(running).await.unwrap_err().to_string();
@@ -511,7 +517,7 @@ async fn orphaned_directories_are_removed_after_the_grace_period() {
     fs::create_dir_all(orphan.join("web/local")).unwrap();
     fs::create_dir(&unrelated_dir).unwrap();
     let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     wait_until("the files to be removed", || !orphan.exists()).await;
     assert!(older.exists(), "a directory older than the node's state is kept");
     assert!(unrelated_dir.exists() && dir.path().join(format!("alloc/{id}")).exists());
@@ -551,11 +557,11 @@ async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
     let id = server.assign(allocation_with(JobType::Service, vec![script_task("t", "exit 1")], |group, _| {
         (group.restart_policy.attempts, group.restart_policy.delay) = (1, nomadd_model::Duration::from_secs(3600));
     }));
-    server.wait(id, "the restart delay", |update| update.task_states["t"].restarts == 1).await;
+    server.wait_for_update(id, "the restart delay", |update| update.task_states["t"].restarts == 1).await;
     agent.client.collect_garbage().await;
     assert!(layer.exists());
     server.stop(id);
-    server.wait(id, "a terminal status", |update| update.client_status.is_terminal()).await;
+    server.wait_for_update(id, "a terminal status", |update| update.client_status.is_terminal()).await;
     while layer.exists() {
         agent.client.collect_garbage().await;
         tokio::task::yield_now().await;
@@ -592,7 +598,7 @@ async fn a_failed_removal_is_retried() {
     let agent = TestAgent::start_with(&server, &dir, zero_limit).await;
     let task = script_task("web", "touch local/held; exec sleep 1000");
     let id = server.assign(allocation(JobType::Service, vec![task]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     let data_trash_and_state_dirs =
         ["alloc", "alloc/strays", "client/allocations"].map(|parent| dir.path().join(format!("{parent}/{id}")));
     let path = data_trash_and_state_dirs[0].join("web/local/held");

@@ -17,7 +17,7 @@ async fn start_adopt_and_stop_latency() {
     for _ in 0..50 {
         let started = Instant::now();
         let id = server.assign(allocation(JobType::Service, vec![script_task("t", "exec sleep 1000")]));
-        server.wait_status(id, ClientStatus::Running).await;
+        server.wait_for_status(id, ClientStatus::Running).await;
         latencies.push(started.elapsed());
     }
     latencies.sort();

@@ -15,7 +15,7 @@ use nomadd_model::spec::{TaskLifecycle, VolumeRequest};
 use nomadd_model::{
     AllocDeploymentStatus, ClientStatus, DesiredStatus, Duration, JobType, RestartPolicy, Task, TaskStatus,
 };
-use nomadd_rpc::{InProcess, Service};
+use nomadd_rpc::{InProcessConnection, Service};
 
 fn read_log(dir: &TempDir, id: nomadd_model::AllocationId, name: &str) -> String {
     let path = dir.path().join(format!("alloc/{id}/alloc/logs/{name}"));
@@ -36,7 +36,7 @@ async fn a_batch_task_runs_and_completes() {
     let agent = TestAgent::start(&server, &dir).await;
     let id =
         server.assign(allocation(JobType::Batch, vec![script_task("say", "echo $NOMAD_TASK_NAME $NOMAD_ALLOC_INDEX")]));
-    let update = server.wait_status(id, ClientStatus::Complete).await;
+    let update = server.wait_for_status(id, ClientStatus::Complete).await;
     let expected = ["Task received by client", "Building Task Directory", "Task started by client", "Exit Code: 0"];
     let events: Vec<String> =
         event_messages(&update, "say").into_iter().filter(|message| !message.starts_with("not enforced")).collect();
@@ -51,11 +51,11 @@ async fn a_service_runs_until_the_servers_stop_it() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    let update = server.wait_status(id, ClientStatus::Running).await;
+    let update = server.wait_for_status(id, ClientStatus::Running).await;
     assert_eq!(update.task_states["web"].state, TaskStatus::Running);
     assert_eq!(agent.client.heartbeat_ttl(), Duration::from_secs(1), "the TTL from the server");
     server.stop(id);
-    let update = server.wait_status(id, ClientStatus::Complete).await;
+    let update = server.wait_for_status(id, ClientStatus::Complete).await;
     let events = event_messages(&update, "web");
     assert!(
         events.ends_with(&[
@@ -85,7 +85,7 @@ async fn a_task_that_ignores_its_signal_is_killed_after_its_timeout() {
         wait_until("the signal trap to be installed", || read_log(&dir, id, file) == "ready\n").await;
     }
     server.stop(id);
-    let update = server.wait_status(id, ClientStatus::Complete).await;
+    let update = server.wait_for_status(id, ClientStatus::Complete).await;
     let timeout_event = "Exit Code: 137, Signal: 9, Exit Message: \"killed: it did not exit within its kill_timeout\"";
     assert!(event_messages(&update, "stubborn").contains(&timeout_event.to_owned()));
     assert_eq!(read_log(&dir, id, "obedient.stdout.0"), "ready\ngot TERM\n");
@@ -107,7 +107,7 @@ async fn failing_task_is_restarted_according_to_its_policy() {
         server.assign(allocation_with(JobType::Service, vec![script_task("boom", "echo x; exit 7")], |group, _| {
             group.restart_policy = policy;
         }));
-    let update = server.wait_status(id, ClientStatus::Failed).await;
+    let update = server.wait_for_status(id, ClientStatus::Failed).await;
     let state = &update.task_states["boom"];
     assert_eq!((state.restarts, state.failed), (1, true));
     let events = event_messages(&update, "boom");
@@ -123,13 +123,13 @@ async fn a_restart_returns_when_the_old_process_has_exited() {
     let slow = slow_to_stop("t", "sleep 0.3; echo ended");
     let id = server.assign(allocation(JobType::Service, vec![slow]));
     // The task may print before the agent knows that it runs, and only running tasks are restarted.
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     wait_until("the signal trap to be installed", || read_log(&dir, id, "t.stdout.0") == "ready\n").await;
     agent.client.restart(id, None).await.unwrap();
     let output = read_log(&dir, id, "t.stdout.0");
     assert!(output.starts_with("ready\nended\n"), "{output}");
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -143,9 +143,9 @@ async fn missing_binary_or_user_fails_the_task_and_is_named() {
     let mut unknown_user = script_task("t", "true");
     unknown_user.user = "no-such-user".to_owned();
     let unknown_user = server.assign(allocation(JobType::Batch, vec![unknown_user]));
-    let update = server.wait_status(missing, ClientStatus::Failed).await;
+    let update = server.wait_for_status(missing, ClientStatus::Failed).await;
     assert!(event_messages(&update, "t").iter().any(|message| message.contains("/no/such/binary")), "{update:#?}");
-    let update = server.wait_status(unknown_user, ClientStatus::Failed).await;
+    let update = server.wait_for_status(unknown_user, ClientStatus::Failed).await;
     let expected =
         "failed driver config validation: failed to identify user \"no-such-user\": user: unknown user no-such-user";
     assert!(event_messages(&update, "t").iter().any(|message| message == expected), "{update:#?}");
@@ -173,7 +173,7 @@ async fn lifecycle_tasks_run_around_the_main_task() {
         lifecycle_task("cleanup", "poststop", false),
     ];
     let id = server.assign(allocation(JobType::Batch, tasks));
-    let update = server.wait_status(id, ClientStatus::Complete).await;
+    let update = server.wait_for_status(id, ClientStatus::Complete).await;
     let order = fs::read_to_string(dir.path().join(format!("alloc/{id}/alloc/order"))).unwrap();
     let mut lines: Vec<&str> = order.lines().filter(|line| *line != "side").collect();
     // Both run concurrently, and either may print first.
@@ -191,7 +191,7 @@ async fn a_task_survives_an_agent_crash_and_loses_no_output() {
     let agent = TestAgent::start(&server, &dir).await;
     let counting_script = "i=0; while :; do echo $i; i=$((i+1)); sleep 0.01; done";
     let id = server.assign(allocation(JobType::Service, vec![script_task("count", counting_script)]));
-    let before = server.wait_status(id, ClientStatus::Running).await;
+    let before = server.wait_for_status(id, ClientStatus::Running).await;
     let node = agent.client.node_id();
     agent.crash().await;
     let lines = read_log(&dir, id, "count.stdout.0").lines().count();
@@ -206,7 +206,7 @@ async fn a_task_survives_an_agent_crash_and_loses_no_output() {
     agent.client.signal(id, Some("count"), "SIGSTOP").await.unwrap();
     agent.client.signal(id, None, "SIGCONT").await.unwrap();
     server.stop(id);
-    let update = server.wait_status(id, ClientStatus::Complete).await;
+    let update = server.wait_for_status(id, ClientStatus::Complete).await;
     let (earlier, later) = (&before.task_states["count"], &update.task_states["count"]);
     assert_eq!((earlier.started_at, later.restarts), (later.started_at, 0));
     let log = read_log(&dir, id, "count.stdout.0");
@@ -221,13 +221,13 @@ async fn exit_code_is_recovered_for_a_task_that_exited_while_the_agent_was_down(
     let trigger = dir.path().join("go");
     let command = format!("until test -e {}; do sleep 0.01; done; exit 5", trigger.display());
     let id = server.assign(allocation(JobType::Batch, vec![script_task("t", &command)]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     let exit_file = dir.path().join(format!("client/allocations/{id}/tasks/t/executor.exit"));
     agent.crash().await;
     fs::write(&trigger, "").unwrap();
     wait_until("the exit to be recorded", || exit_file.exists()).await;
     let agent = TestAgent::start(&server, &dir).await;
-    let update = server.wait_status(id, ClientStatus::Failed).await;
+    let update = server.wait_for_status(id, ClientStatus::Failed).await;
     assert!(event_messages(&update, "t").contains(&"Exit Code: 5".to_owned()));
     agent.crash().await;
 }
@@ -241,8 +241,9 @@ async fn a_task_whose_start_was_not_persisted_does_not_start_twice() {
     init.lifecycle = Some(TaskLifecycle { hook: "prestart".to_owned(), sidecar: false });
     let main = script_task("main", &format!("echo x >> {}; exec sleep 1000", runs.display()));
     let id = server.assign(allocation(JobType::Service, vec![init, main]));
-    let running =
-        |task: &'static str| server.wait(id, task, move |update| update.task_states[task].state == TaskStatus::Running);
+    let running = |task: &'static str| {
+        server.wait_for_update(id, task, move |update| update.task_states[task].state == TaskStatus::Running)
+    };
     running("init").await;
     let state_file = dir.path().join(format!("client/allocations/{id}/progress"));
     let old_state = fs::read(&state_file).unwrap();
@@ -253,7 +254,7 @@ async fn a_task_whose_start_was_not_persisted_does_not_start_twice() {
     fs::write(&state_file, old_state).unwrap();
     let agent = TestAgent::start(&server, &dir).await;
     server.stop(id);
-    let later = server.wait_status(id, ClientStatus::Complete).await;
+    let later = server.wait_for_status(id, ClientStatus::Complete).await;
     assert_eq!(later.task_states["main"].started_at, earlier.task_states["main"].started_at);
     assert_eq!(fs::read_to_string(&runs).unwrap(), "x\n");
     agent.crash().await;
@@ -268,7 +269,7 @@ async fn port_bound_by_a_running_allocation_does_not_block_its_task_restart() {
     let all_running = |update: &nomadd_rpc::AllocationUpdate| {
         update.task_states.values().all(|task| task.state == TaskStatus::Running)
     };
-    server.wait(id, "both tasks to run", all_running).await;
+    server.wait_for_update(id, "both tasks to run", all_running).await;
     // Like a process that the first task started through `su`, this socket's owner cannot be traced to its allocation.
     let socket = std::net::TcpListener::bind("127.0.0.78:0").unwrap();
     let value = i64::from(socket.local_addr().unwrap().port());
@@ -285,10 +286,10 @@ async fn port_bound_by_a_running_allocation_does_not_block_its_task_restart() {
         let side = &update.task_states["side"];
         side.restarts == 1 && side.state != TaskStatus::Pending
     };
-    let update = server.wait(id, "the task to restart", restarted).await;
+    let update = server.wait_for_update(id, "the task to restart", restarted).await;
     assert!(all_running(&update), "{:?}", event_messages(&update, "side"));
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -299,7 +300,7 @@ async fn a_task_with_an_unresponsive_executor_is_stopped_gracefully() {
     let order = dir.path().join("order");
     let append_line = |text: &str| format!("echo {text} >> {}", order.display());
     let id = server.assign(allocation(JobType::Service, vec![slow_to_stop("web", &append_line("first"))]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     wait_until("the signal trap to be installed", || read_log(&dir, id, "web.stdout.0") == "ready\n").await;
     agent.crash().await;
     let state =
@@ -313,9 +314,9 @@ async fn a_task_with_an_unresponsive_executor_is_stopped_gracefully() {
     let is_reported = |update: &nomadd_rpc::AllocationUpdate| {
         event_messages(update, "web").iter().any(|message| message.starts_with(&expected_prefix))
     };
-    server.wait(next, "the waiting event", is_reported).await;
-    server.wait_status(id, ClientStatus::Complete).await;
-    server.wait_status(next, ClientStatus::Complete).await;
+    server.wait_for_update(next, "the waiting event", is_reported).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(next, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(&order).unwrap(), "first\nsecond\n");
     agent.crash().await;
     // The stopped executor would otherwise never exit.
@@ -339,17 +340,17 @@ async fn a_host_shutdown_does_not_wait_for_unkillable_processes() {
         released.recv().unwrap_err();
     });
     assert_eq!(seize_result.recv().unwrap(), 0, "{}", std::io::Error::last_os_error());
-    let connection = InProcess::new(Arc::clone(&server) as Arc<dyn Service>);
+    let connection = InProcessConnection::new(Arc::clone(&server) as Arc<dyn Service>);
     let stopped = agent.client.suspend_for_host_shutdown(&connection);
     tokio::time::timeout(std::time::Duration::from_secs(60), stopped).await.unwrap();
     let reports_stuck = |update: &nomadd_rpc::AllocationUpdate| {
         event_messages(update, "web").iter().any(|message| message.contains("blocked in the kernel"))
     };
-    let update = server.wait(id, "the waiting event", reports_stuck).await;
+    let update = server.wait_for_update(id, "the waiting event", reports_stuck).await;
     assert_eq!(update.client_status, ClientStatus::Running);
     drop(release);
     tracer.join().unwrap();
-    server.wait_status(id, ClientStatus::Pending).await;
+    server.wait_for_status(id, ClientStatus::Pending).await;
     agent.crash().await;
 }
 
@@ -358,17 +359,17 @@ async fn missing_directories_are_recreated_after_a_reboot() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    server.wait_status(id, ClientStatus::Running).await;
-    let connection = InProcess::new(Arc::clone(&server) as Arc<dyn Service>);
+    server.wait_for_status(id, ClientStatus::Running).await;
+    let connection = InProcessConnection::new(Arc::clone(&server) as Arc<dyn Service>);
     agent.client.suspend_for_host_shutdown(&connection).await;
-    server.wait_status(id, ClientStatus::Pending).await;
+    server.wait_for_status(id, ClientStatus::Pending).await;
     agent.crash().await;
     AllocationDirectory::new(&dir.path().join("alloc"), id).destroy().unwrap();
     let agent = TestAgent::start(&server, &dir).await;
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     assert!(dir.path().join(format!("alloc/{id}/alloc/data")).is_dir());
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -377,7 +378,7 @@ async fn a_failed_state_write_is_retried_without_a_further_change() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     let state_file = dir.path().join(format!("client/allocations/{id}/progress"));
     // A directory in its place makes the write fail.
     wait_until("a directory to replace the state file", || {
@@ -413,8 +414,8 @@ async fn deployment_health_is_reported() {
     let failing_id = server.assign(with_deployment(script_task("web", "exit 1"), Duration::from_secs(300)));
     let healthy =
         |update: &nomadd_rpc::AllocationUpdate| update.deployment_status.as_ref().and_then(|status| status.healthy);
-    server.wait(healthy_id, "health", |update| healthy(update) == Some(true)).await;
-    let update = server.wait(failing_id, "health", |update| healthy(update) == Some(false)).await;
+    server.wait_for_update(healthy_id, "health", |update| healthy(update) == Some(true)).await;
+    let update = server.wait_for_update(failing_id, "health", |update| healthy(update) == Some(false)).await;
     assert!(event_messages(&update, "web").contains(&"Unhealthy because of failed task".to_owned()));
     // An in-place update evaluates the health again.
     let update_count = server.updates(healthy_id).len();
@@ -424,7 +425,7 @@ async fn deployment_health_is_reported() {
     })
     .await;
     server.stop(healthy_id);
-    server.wait_status(healthy_id, ClientStatus::Complete).await;
+    server.wait_for_status(healthy_id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -435,7 +436,7 @@ async fn a_task_runs_as_its_user_in_its_directory() {
     let mut task = script_task("t", "id -un; echo x > $NOMAD_TASK_DIR/x && echo y > $NOMAD_SECRETS_DIR/y && pwd");
     task.user = "daemon".to_owned();
     let id = server.assign(allocation(JobType::Batch, vec![task]));
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     let pwd = dir.path().join(format!("alloc/{id}/t"));
     assert_eq!(read_log(&dir, id, "t.stdout.0"), format!("daemon\n{}\n", pwd.display()));
     agent.crash().await;
@@ -463,7 +464,7 @@ async fn an_allocation_starts_when_its_predecessors_are_terminal() {
     let third = server.assign(append_line("third"));
     wait_until("the node to receive all allocations", || agent.client.allocations().contains(&third)).await;
     fs::write(dir.path().join(format!("alloc/{first}/t/local/end")), "").unwrap();
-    server.wait_status(third, ClientStatus::Complete).await;
+    server.wait_for_status(third, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(dir.path().join("order")).unwrap(), "first\nthird\n");
     // Once the two stopped successors are terminal, the servers reassign resources that the first allocation used until
     // its exit.
@@ -487,7 +488,7 @@ async fn allocation_that_cannot_start_is_reported_unhealthy() {
         // A file blocks its directory.
         fs::write(dir.path().join(format!("alloc/{}", web.allocation.id)), "").unwrap();
         let id = server.assign(web);
-        let failed = server.wait_status(id, ClientStatus::Failed).await;
+        let failed = server.wait_for_status(id, ClientStatus::Failed).await;
         assert_eq!(failed.deployment_status.unwrap().healthy, expected);
     }
     agent.crash().await;
@@ -497,15 +498,15 @@ async fn allocation_that_cannot_start_is_reported_unhealthy() {
 async fn an_allocation_with_volumes_waits_for_its_predecessor_on_another_node() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
-    server.set_peers_running(true);
+    server.set_peer_allocations_running(true);
     let id = server.assign(allocation_with(JobType::Batch, vec![script_task("t", "true")], |group, allocation| {
         group.volumes.insert("data".into(), VolumeRequest::default());
         allocation.previous_allocation = nomadd_model::AllocationId([7; 16]);
     }));
-    wait_until("the allocation to wait", || server.has_peer_waiters()).await;
+    wait_until("the allocation to wait", || server.is_awaiting_peer_allocation()).await;
     assert!(server.updates(id).is_empty());
-    server.set_peers_running(false);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.set_peer_allocations_running(false);
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -530,7 +531,7 @@ async fn an_allocation_with_volumes_waits_for_all_stopping_allocations_of_its_jo
     let second = server.assign(second);
     wait_until("the second allocation to wait", || agent.client.allocations().contains(&second)).await;
     fs::write(dir.path().join(format!("alloc/{first}/t/local/end")), "").unwrap();
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -545,7 +546,7 @@ async fn an_allocation_waits_for_a_deleted_one_with_the_same_name() {
     server.remove(first);
     let second = script_task("t", &format!("echo second >> {}", order.display()));
     let second = server.assign(allocation(JobType::Batch, vec![second]));
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(order).unwrap(), "first\nsecond\n");
     agent.crash().await;
 }
@@ -564,7 +565,7 @@ async fn an_allocation_waits_for_memory_used_by_an_unrelated_stopping_one() {
     let second = server.assign(allocation_with(JobType::Batch, vec![second], |_, allocation| {
         (allocation.name, allocation.create_index) = ("job.g[1]".into(), 1);
     }));
-    server.wait_status(second, ClientStatus::Complete).await;
+    server.wait_for_status(second, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(order).unwrap(), "first\nsecond\n");
     agent.crash().await;
 }

@@ -19,7 +19,7 @@ async fn a_terminal_allocation_does_not_rerun_after_a_power_loss_erased_its_exit
     let runs = dir.path().join("runs");
     let id =
         server.assign(allocation(JobType::Batch, vec![script_task("t", &format!("echo x >> {}", runs.display()))]));
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
     server.change(id, |allocation| allocation.client_status = ClientStatus::Complete);
     let state = dir.path().join("client");
@@ -39,7 +39,7 @@ async fn a_terminal_status_is_resent_to_servers_that_lost_it() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Batch, vec![script_task("t", "exit 3")]));
-    server.wait_status(id, ClientStatus::Failed).await;
+    server.wait_for_status(id, ClientStatus::Failed).await;
     let resource_count = || agent.client.assignments()[0].allocation.allocated_resources.tasks.len();
     wait_until("the resources of the terminal allocation to be dropped", || resource_count() == 0).await;
     let update_count = server.updates(id).len();
@@ -58,7 +58,7 @@ async fn each_disconnect_gives_one_reconnected_event() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     let event_count = |update: &AllocationUpdate| {
         event_messages(update, "web").iter().filter(|message| *message == "Client reconnected").count()
     };
@@ -69,12 +69,12 @@ async fn each_disconnect_gives_one_reconnected_event() {
             allocation.alloc_states.push(AllocState { value: "unknown".into(), time, ..AllocState::default() });
             allocation.client_status = status;
         });
-        server.wait(id, "a Reconnected event", |update| event_count(update) == disconnect_count).await;
+        server.wait_for_update(id, "a Reconnected event", |update| event_count(update) == disconnect_count).await;
     }
     agent.crash().await;
     let agent = TestAgent::start(&server, &dir).await;
     server.stop(id);
-    assert_eq!(event_count(&server.wait_status(id, ClientStatus::Complete).await), 2);
+    assert_eq!(event_count(&server.wait_for_status(id, ClientStatus::Complete).await), 2);
     agent.crash().await;
 }
 
@@ -84,8 +84,8 @@ async fn unchanged_allocations_are_not_resent_and_keep_running() {
     let agent = TestAgent::start(&server, &dir).await;
     let service = || server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
     let (unchanged, status_lost) = (service(), service());
-    server.wait_status(unchanged, ClientStatus::Running).await;
-    server.wait_status(status_lost, ClientStatus::Running).await;
+    server.wait_for_status(unchanged, ClientStatus::Running).await;
+    server.wait_for_status(status_lost, ClientStatus::Running).await;
     server.change(unchanged, |allocation| allocation.client_status = ClientStatus::Running);
     let update_count = server.updates(status_lost).len();
     server.set_reachable(false);
@@ -94,11 +94,11 @@ async fn unchanged_allocations_are_not_resent_and_keep_running() {
     wait_until("the lost status to be resent", || server.updates(status_lost).len() > update_count).await;
     // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
-    server.wait_status(later, ClientStatus::Complete).await;
+    server.wait_for_status(later, ClientStatus::Complete).await;
     assert_eq!(agent.client.allocation_status(unchanged).unwrap(), ClientStatus::Running);
     for id in [unchanged, status_lost] {
         server.stop(id);
-        server.wait_status(id, ClientStatus::Complete).await;
+        server.wait_for_status(id, ClientStatus::Complete).await;
     }
     agent.crash().await;
 }
@@ -117,7 +117,7 @@ async fn health_is_resent_only_to_servers_that_lost_it() {
         let status = update.deployment_status.as_ref();
         status.is_some_and(|status| status.healthy == Some(true))
     };
-    server.wait(id, "health", is_healthy).await;
+    server.wait_for_update(id, "health", is_healthy).await;
     server.set_reachable(false);
     // As in a snapshot taken while it was running.
     server.change(id, |alloc| (alloc.client_status, alloc.alloc_modify_index) = (ClientStatus::Running, 5));
@@ -131,7 +131,7 @@ async fn health_is_resent_only_to_servers_that_lost_it() {
     wait_until("the node to list its known allocations", || server.allocations_omitted_as_known() == [id]).await;
     // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
-    server.wait_status(later, ClientStatus::Complete).await;
+    server.wait_for_status(later, ClientStatus::Complete).await;
     assert_eq!(server.updates(id).len(), update_count);
     agent.client.destroy_allocations().await;
     agent.crash().await;
@@ -145,8 +145,8 @@ async fn tasks_keep_running_during_a_server_outage_and_updates_are_sent_later() 
     let trigger = dir.path().join("go");
     let command = format!("until test -e {}; do sleep 0.01; done", trigger.display());
     let batch = server.assign(allocation(JobType::Batch, vec![script_task("t", &command)]));
-    server.wait_status(service, ClientStatus::Running).await;
-    server.wait_status(batch, ClientStatus::Running).await;
+    server.wait_for_status(service, ClientStatus::Running).await;
+    server.wait_for_status(batch, ClientStatus::Running).await;
     server.set_reachable(false);
     fs::write(&trigger, "").unwrap();
     wait_until("the batch task to complete", || {
@@ -155,9 +155,9 @@ async fn tasks_keep_running_during_a_server_outage_and_updates_are_sent_later() 
     .await;
     assert_eq!(agent.client.allocation_status(service).unwrap(), ClientStatus::Running);
     server.set_reachable(true);
-    server.wait_status(batch, ClientStatus::Complete).await;
+    server.wait_for_status(batch, ClientStatus::Complete).await;
     server.stop(service);
-    server.wait_status(service, ClientStatus::Complete).await;
+    server.wait_for_status(service, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -180,7 +180,7 @@ async fn on_a_full_disk_files_are_removed_before_the_terminal_status_is_reported
     };
     let (finished, sticky, delayed) = (assign_task(false, 0), assign_task(true, 0), assign_task(false, 1));
     for id in [finished, sticky, delayed] {
-        server.wait_status(id, ClientStatus::Running).await;
+        server.wait_for_status(id, ClientStatus::Running).await;
     }
     wait_until("all tasks to start", || fs::read_to_string(&runs).is_ok_and(|runs| runs == "x\nx\nx\n")).await;
     server.set_reachable(false);
@@ -201,8 +201,8 @@ async fn on_a_full_disk_files_are_removed_before_the_terminal_status_is_reported
     agent.crash().await;
     server.set_reachable(true);
     let agent = TestAgent::start(&server, &dir).await;
-    server.wait_status(finished, ClientStatus::Failed).await;
-    server.wait_status(sticky, ClientStatus::Failed).await;
+    server.wait_for_status(finished, ClientStatus::Failed).await;
+    server.wait_for_status(sticky, ClientStatus::Failed).await;
     assert_eq!(fs::read_to_string(&runs).unwrap(), "x\nx\nx\n", "nothing runs again");
     agent.crash().await;
 }
@@ -227,8 +227,8 @@ async fn an_unlisted_allocation_is_removed_with_its_files() {
     let agent = TestAgent::start(&server, &dir).await;
     let deleted = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
     let deleted_while_down = server.assign(allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]));
-    server.wait_status(deleted, ClientStatus::Running).await;
-    server.wait_status(deleted_while_down, ClientStatus::Running).await;
+    server.wait_for_status(deleted, ClientStatus::Running).await;
+    server.wait_for_status(deleted_while_down, ClientStatus::Running).await;
     server.remove(deleted);
     wait_until("the files to be removed", || !dir.path().join(format!("alloc/{deleted}")).exists()).await;
     agent.crash().await;
@@ -249,13 +249,13 @@ async fn a_new_cluster_does_not_stop_older_allocations() {
     let agent = TestAgent::start(&server, &dir).await;
     let web = vec![script_task("web", "exec sleep 1000")];
     let id = server.assign(allocation_with(JobType::Service, web, |_, alloc| alloc.create_index = 1_000));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     agent.crash().await;
     server.remove_without_notifying(id);
     let later = vec![script_task("t", "true")];
     let later = server.assign(allocation_with(JobType::Batch, later, |_, alloc| alloc.create_time = 1));
     let agent = TestAgent::start(&server, &dir).await;
-    server.wait_status(later, ClientStatus::Complete).await;
+    server.wait_for_status(later, ClientStatus::Complete).await;
     wait_until("the allocation to be adopted", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running)
         .await;
     agent.client.destroy_allocations().await;
@@ -269,7 +269,7 @@ async fn a_new_cluster_awaiting_a_restore_stops_nothing() {
     let agent = TestAgent::start(&server, &dir).await;
     let web = vec![script_task("web", "exec sleep 1000")];
     let id = server.assign(allocation_with(JobType::Service, web, |_, alloc| alloc.create_time = 5));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     // Agents are restarted to find the new servers.
     agent.crash().await;
     server.set_reachable(false);
@@ -279,7 +279,7 @@ async fn a_new_cluster_awaiting_a_restore_stops_nothing() {
     let agent = TestAgent::start(&server, &dir).await;
     wait_until("the node to subscribe to the empty cluster", || server.is_subscribed()).await;
     let later = server.assign(allocation(JobType::Batch, vec![script_task("t", "true")]));
-    server.wait_status(later, ClientStatus::Complete).await;
+    server.wait_for_status(later, ClientStatus::Complete).await;
     wait_until("the allocation to be adopted", || agent.client.allocation_status(id).unwrap() == ClientStatus::Running)
         .await;
     agent.client.destroy_allocations().await;
@@ -295,14 +295,14 @@ async fn client_follows_servers_restored_to_an_older_state() {
         (alloc.create_index, alloc.create_time) = (1_000, 1);
     }));
     let changed = server.assign(allocation_with(JobType::Service, web(), |_, alloc| alloc.alloc_modify_index = 1_000));
-    server.wait_status(placed, ClientStatus::Running).await;
-    server.wait_status(changed, ClientStatus::Running).await;
+    server.wait_for_status(placed, ClientStatus::Running).await;
+    server.wait_for_status(changed, ClientStatus::Running).await;
     server.set_reachable(false);
     server.remove_without_notifying(placed);
     server.change(changed, |alloc| alloc.alloc_modify_index = 500);
     server.set_reachable(true);
     wait_until("the unlisted allocation to be removed", || !dir.path().join(format!("alloc/{placed}")).exists()).await;
     server.stop(changed);
-    server.wait_status(changed, ClientStatus::Complete).await;
+    server.wait_for_status(changed, ClientStatus::Complete).await;
     agent.crash().await;
 }

@@ -42,10 +42,10 @@ fn web_task(service: Service) -> Task {
     Task { services: vec![service], ..script_task("web", "exec sleep 1000") }
 }
 
-fn with_port(mut assigned: AssignedAllocation, port: u16) -> AssignedAllocation {
+fn with_port(mut assignment: AssignedAllocation, port: u16) -> AssignedAllocation {
     let port = PortMapping { host_ip: "127.0.0.1".into(), label: "http".into(), to: 0, value: port.into() };
-    Arc::make_mut(&mut assigned.allocation.allocated_resources).shared.ports = [port].into_iter().collect();
-    assigned
+    Arc::make_mut(&mut assignment.allocation.allocated_resources).shared.ports = [port].into_iter().collect();
+    assignment
 }
 
 fn with_deployment(task: Task, deadline: Duration) -> AssignedAllocation {
@@ -89,7 +89,7 @@ async fn wait_for_check_state(server: &FakeServer, id: AllocationId, state: Chec
 async fn stop_and_clean_up(server: &FakeServer, id: AllocationId, agent: TestAgent) {
     server.change(id, |allocation| allocation.desired_transition.no_shutdown_delay = Some(true));
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
@@ -124,7 +124,7 @@ async fn group_service_follows_its_tcp_check_and_deregisters_before_shutdown_del
     assert!(instance.checks[0].output.contains("refused"), "{instance:?}");
     let (check_id, status) = agent.client.allocation_checks(id).unwrap().pop_first().unwrap();
     assert_eq!((check_id.len(), status.status.as_str(), status.service.as_str()), (64, "failure", "job"));
-    server.wait_status(id, ClientStatus::Running).await;
+    server.wait_for_status(id, ClientStatus::Running).await;
     server.stop(id);
     wait_for_services(&server, id, <[_]>::is_empty).await;
     assert_eq!(server.updates(id).pop().unwrap().task_states["web"].state, TaskStatus::Running);
@@ -139,7 +139,7 @@ async fn task_service_deregisters_before_shutdown_delay() {
     let id = server.assign(allocation(JobType::Service, vec![task]));
     assert_eq!(wait_for_check_state(&server, id, CheckState::Passing).await.provider, Provider::Consul);
     server.stop(id);
-    server.wait_status(id, ClientStatus::Complete).await;
+    server.wait_for_status(id, ClientStatus::Complete).await;
     let deregistered =
         server.updates(id).into_iter().find(|update| update.services.as_ref().is_some_and(Vec::is_empty));
     assert_eq!(deregistered.unwrap().task_states["web"].state, TaskStatus::Running);
@@ -158,7 +158,7 @@ async fn a_deployment_waits_for_a_script_check() {
     );
     assert!(server.updates(id).iter().all(|update| deployment_health(update).is_none()));
     set_passing(&dir, true);
-    server.wait(id, "health", |update| deployment_health(update) == Some(true)).await;
+    server.wait_for_update(id, "health", |update| deployment_health(update) == Some(true)).await;
     stop_and_clean_up(&server, id, agent).await;
 }
 
@@ -172,7 +172,7 @@ async fn a_target_that_hangs_times_out_and_fails_the_deployment() {
     let id = server.assign(with_port(deployment, unresponsive.local_addr().unwrap().port()));
     let instance = wait_for_check_state(&server, id, CheckState::Critical).await;
     assert_eq!(instance.checks[0].output.as_str(), "nomad: no result within the timeout of 50ms");
-    let update = server.wait(id, "health", |update| deployment_health(update) == Some(false)).await;
+    let update = server.wait_for_update(id, "health", |update| deployment_health(update) == Some(false)).await;
     assert_eq!(event_messages(&update, "web").last().unwrap(), "Services not healthy by deadline: web");
     stop_and_clean_up(&server, id, agent).await;
 }
@@ -186,7 +186,7 @@ async fn check_restart_counts_against_the_restart_policy() {
     let id = server.assign(allocation_with(JobType::Service, vec![task], |group, _| {
         (group.restart_policy.attempts, group.restart_policy.interval) = (1, Duration::from_secs(1000));
     }));
-    let update = server.wait_status(id, ClientStatus::Failed).await;
+    let update = server.wait_for_status(id, ClientStatus::Failed).await;
     assert_eq!(update.task_states["web"].restarts, 1);
     assert!(
         event_messages(&update, "web").contains(&"healthcheck: check \"alive\" unhealthy".to_owned()),
@@ -203,18 +203,18 @@ async fn promotion_and_an_in_place_update_change_tags_without_a_gap() {
     set_passing(&dir, true);
     let tags = |tag: &str| vec![tag.to_owned()];
     let service = Service { tags: tags("live"), canary_tags: tags("canary"), ..service("web", vec![file_check(&dir)]) };
-    let mut assigned = allocation(JobType::Service, vec![web_task(service)]);
-    assigned.allocation.deployment_status = Some(AllocDeploymentStatus { canary: true, ..Default::default() });
-    let id = server.assign(assigned.clone());
+    let mut assignment = allocation(JobType::Service, vec![web_task(service)]);
+    assignment.allocation.deployment_status = Some(AllocDeploymentStatus { canary: true, ..Default::default() });
+    let id = server.assign(assignment.clone());
     assert_eq!(wait_for_check_state(&server, id, CheckState::Passing).await.tags[0].as_str(), "canary");
     let previous_count = service_reports(&server, id).len();
-    assigned.allocation.deployment_status = None;
-    server.assign(assigned.clone());
+    assignment.allocation.deployment_status = None;
+    server.assign(assignment.clone());
     wait_for_services(&server, id, |instances| instances[0].tags[0].as_str() == "live").await;
-    let job = Arc::make_mut(assigned.job.as_mut().unwrap());
+    let job = Arc::make_mut(assignment.job.as_mut().unwrap());
     job.task_groups[0].tasks[0].services[0].tags = tags("next");
-    (job.version, assigned.allocation.job_version) = (1, 1);
-    server.assign(assigned);
+    (job.version, assignment.allocation.job_version) = (1, 1);
+    server.assign(assignment);
     wait_for_services(&server, id, |instances| instances[0].tags[0].as_str() == "next").await;
     let later_reports = service_reports(&server, id).split_off(previous_count);
     assert!(
@@ -252,17 +252,17 @@ async fn passing_service_stays_passing_across_an_agent_restart() {
 async fn check_added_to_an_adopted_task_does_not_restart_it_and_reports_once() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
-    let mut assigned = allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]);
-    let id = server.assign(assigned.clone());
-    server.wait_status(id, ClientStatus::Running).await;
+    let mut assignment = allocation(JobType::Service, vec![script_task("web", "exec sleep 1000")]);
+    let id = server.assign(assignment.clone());
+    server.wait_for_status(id, ClientStatus::Running).await;
     agent.crash().await;
     // This is what release 0.1 leaves behind: a job with a check, and no saved state of it.
     let (check, runs) = counting_failing_check(&dir);
     let check_restart = Some(CheckRestart { limit: 1, grace: millis(1), ignore_warnings: false });
-    let task = &mut Arc::make_mut(assigned.job.as_mut().unwrap()).task_groups[0].tasks[0];
+    let task = &mut Arc::make_mut(assignment.job.as_mut().unwrap()).task_groups[0].tasks[0];
     task.services = vec![service("web", vec![ServiceCheck { check_restart, ..check }])];
-    nomadd_client::store::Store::open(&dir.path().join("client")).unwrap().put_assigned(&assigned).unwrap();
-    server.assign(assigned);
+    nomadd_client::store::Store::open(&dir.path().join("client")).unwrap().put_assignment(&assignment).unwrap();
+    server.assign(assignment);
     let agent = TestAgent::start(&server, &dir).await;
     wait_until("some runs of the check", || runs() >= 5).await;
     let previous_count = server.updates(id).len();
@@ -279,7 +279,7 @@ async fn unknown_service_port_fails_the_task_and_names_the_label() {
     let agent = TestAgent::start(&server, &dir).await;
     let service = Service { port_label: "${NOMAD_TASK_NAME}".to_owned(), ..service("api", Vec::new()) };
     let id = server.assign(allocation(JobType::Service, vec![web_task(service)]));
-    let events = event_messages(&server.wait_status(id, ClientStatus::Failed).await, "web");
+    let events = event_messages(&server.wait_for_status(id, ClientStatus::Failed).await, "web");
     assert!(events.iter().any(|event| event.starts_with("service \"api\": port \"web\" is neither")), "{events:?}");
     agent.crash().await;
 }

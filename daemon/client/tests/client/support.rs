@@ -12,7 +12,7 @@ use nomadd_model::{
     JobType, RestartPolicy, SharedStr, Task, TaskGroup, Time,
 };
 use nomadd_rpc::{
-    AllocationUpdate, AssignedAllocation, InProcess, KnownAllocation, Method, NodeAllocationUpdateRequest,
+    AllocationUpdate, AssignedAllocation, InProcessConnection, KnownAllocation, Method, NodeAllocationUpdateRequest,
     NodeAllocationUpdateResponse, NodeAllocations, NodeAllocationsRequest, NodeHeartbeatResponse, NodeRegisterRequest,
     NodeRegisterResponse, Peer, RpcError, Service, Tunnel, TunnelHello, decode, encode,
 };
@@ -98,16 +98,16 @@ impl FakeServer {
         state.subscribers.retain(|subscriber| subscriber.try_send(bytes.clone()).is_ok());
     }
     /// Assigns (or changes) an allocation.
-    pub fn assign(&self, assigned: AssignedAllocation) -> AllocationId {
-        let id = assigned.allocation.id;
-        self.assign_all(vec![assigned]);
+    pub fn assign(&self, assignment: AssignedAllocation) -> AllocationId {
+        let id = assignment.allocation.id;
+        self.assign_all(vec![assignment]);
         id
     }
     /// Assigns several at a time.
     pub fn assign_all(&self, changed: Vec<AssignedAllocation>) {
         let mut state = self.state.lock().unwrap();
-        for assigned in &changed {
-            state.allocations.insert(assigned.allocation.id, assigned.clone());
+        for assignment in &changed {
+            state.allocations.insert(assignment.allocation.id, assignment.clone());
         }
         Self::broadcast(&mut state, &NodeAllocations { index: 1, changed, ..NodeAllocations::default() });
     }
@@ -116,9 +116,9 @@ impl FakeServer {
         self.change(id, |allocation| allocation.desired_status = DesiredStatus::Stop);
     }
     pub fn change(&self, id: AllocationId, change: impl FnOnce(&mut Allocation)) {
-        let mut assigned = self.state.lock().unwrap().allocations[&id].clone();
-        change(&mut assigned.allocation);
-        self.assign(assigned);
+        let mut assignment = self.state.lock().unwrap().allocations[&id].clone();
+        change(&mut assignment.allocation);
+        self.assign(assignment);
     }
     /// Deletes an allocation.
     pub fn remove(&self, id: AllocationId) {
@@ -135,7 +135,7 @@ impl FakeServer {
         self.snapshot_responses.send_replace(responses);
     }
     /// Sets whether the allocations of other nodes are still running.
-    pub fn set_peers_running(&self, running: bool) {
+    pub fn set_peer_allocations_running(&self, running: bool) {
         self.peers_running.send_replace(running);
     }
     /// Reports an allocation of another node as lost before it could replace `predecessor`.
@@ -143,7 +143,7 @@ impl FakeServer {
         *self.lost_peer_allocation.lock().unwrap() = Some([lost, predecessor]);
     }
     /// Whether the client is waiting for an allocation of another node.
-    pub fn has_peer_waiters(&self) -> bool {
+    pub fn is_awaiting_peer_allocation(&self) -> bool {
         self.peers_running.receiver_count() > 0
     }
     /// Sets the time at which the cluster was created.
@@ -171,7 +171,7 @@ impl FakeServer {
         self.state.lock().unwrap().updates.iter().filter(|update| update.id == id).cloned().collect()
     }
     /// Waits until the last update of an allocation satisfies a condition.
-    pub async fn wait(
+    pub async fn wait_for_update(
         &self,
         id: AllocationId,
         description: &str,
@@ -191,8 +191,8 @@ impl FakeServer {
             Err(_) => panic!("timed out waiting for {description}: {:#?}", self.updates(id).last()),
         }
     }
-    pub async fn wait_status(&self, id: AllocationId, status: ClientStatus) -> AllocationUpdate {
-        self.wait(id, status.as_str(), |update| update.client_status == status).await
+    pub async fn wait_for_status(&self, id: AllocationId, status: ClientStatus) -> AllocationUpdate {
+        self.wait_for_update(id, status.as_str(), |update| update.client_status == status).await
     }
     /// The number of allocations whose last update has this status.
     pub fn count_with_status(&self, status: ClientStatus) -> usize {
@@ -271,11 +271,11 @@ impl Service for FakeServer {
             return Ok(());
         }
         let NodeAllocationsRequest { known_allocations, .. } = decode(request)?;
-        let (unchanged, changed): (Vec<_>, Vec<_>) = state.allocations.values().cloned().partition(|assigned| {
-            let allocation = &assigned.allocation;
+        let (unchanged, changed): (Vec<_>, Vec<_>) = state.allocations.values().cloned().partition(|assignment| {
+            let allocation = &assignment.allocation;
             known_allocations.contains(&KnownAllocation::new(allocation, allocation.client_status))
         });
-        state.omitted = unchanged.iter().map(|assigned| assigned.allocation.id).collect();
+        state.omitted = unchanged.iter().map(|assignment| assignment.allocation.id).collect();
         let unchanged = state.omitted.clone();
         let cluster_created_at = state.cluster_created_at;
         let message = NodeAllocations {
@@ -333,7 +333,7 @@ pub fn http_response(body: &[u8]) -> Vec<u8> {
 
 /// Moves the jobs of a message into its job table, which has each job once.
 fn deduplicate_jobs(mut message: NodeAllocations) -> NodeAllocations {
-    for job in message.changed.iter_mut().filter_map(|assigned| assigned.job.take()) {
+    for job in message.changed.iter_mut().filter_map(|assignment| assignment.job.take()) {
         let encoded = Bytes(encode(&*job).unwrap());
         if !message.jobs.contains(&encoded) {
             message.jobs.push(encoded);
@@ -357,11 +357,12 @@ impl TestAgent {
         config.cgroup_parent = "nomadd-client-tests.slice".to_owned();
         config.executor_binary = executor_binary();
         change(&mut config);
-        let runtime = Runtime::real(2);
+        let runtime = Runtime::with_blocking_threads(2);
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
         let client = loop {
             let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
-            let result = Client::start(config.clone(), Arc::new(InProcess::new(service)), runtime.clone()).await;
+            let result =
+                Client::start(config.clone(), Arc::new(InProcessConnection::new(service)), runtime.clone()).await;
             match result {
                 // A child that another test has forked shares the previous agent's lock until it execs.
                 Err(StartError::Identity(error)) if tokio::time::Instant::now() < deadline => {
@@ -378,7 +379,7 @@ impl TestAgent {
     pub fn open_control_stream(&self, server: &Arc<FakeServer>) {
         let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
         let serve: TunnelHandler = Arc::new(|_| Box::pin(async {}));
-        self.client.serve_control_stream(Arc::new(InProcess::new(service)), serve);
+        self.client.serve_control_stream(Arc::new(InProcessConnection::new(service)), serve);
     }
     /// Stops the agent like SIGKILL: nothing more is sent or written.
     pub async fn crash(self) {

@@ -7,7 +7,7 @@ use super::*;
 impl Decoder {
     pub(super) fn client(&mut self, block: Block<'_>, development: bool, interfaces: &Interfaces) -> Client {
         let enabled = block.bool_or("enabled", false) || development;
-        let join = self.join(block);
+        let join = self.server_join(block);
         let reserved = block.block("reserved");
         self.check_one_of(block, "preferred_address_family", &["", "ipv4", "ipv6"]);
         self.check_one_of(block, "supervisor", &["auto", "systemd", "direct"]);
@@ -38,7 +38,7 @@ impl Decoder {
                 let interface = network.text_or("interface", "");
                 // An address template (go-sockaddr syntax) without a result is kept unexpanded. It then matches no
                 // interface, whereas an empty name would match all.
-                let expanded_interface = address::expand(&interface, interfaces)
+                let expanded_interface = address::expand_templates(&interface, interfaces)
                     .ok()
                     .filter(|expanded_interface| !expanded_interface.is_empty());
                 let network = HostNetwork {
@@ -161,7 +161,7 @@ impl Decoder {
 
     /// Resolves `network_interface`, which is a name or an address template.
     fn network_interface(&mut self, block: Block<'_>, text: &str, interfaces: &Interfaces) -> String {
-        let name = address::expand(text, interfaces).and_then(|name| match name.trim() {
+        let name = address::expand_templates(text, interfaces).and_then(|name| match name.trim() {
             "" if !text.is_empty() => Err(format!("{text:?} matches no network interface of this host")),
             name => Ok(name.to_owned()),
         });

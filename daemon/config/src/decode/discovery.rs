@@ -15,8 +15,8 @@ impl Decoder {
         let external_consul =
             root.block("consul").block("default").text("address").is_some_and(|address| !address.is_empty());
         let default = |port| (!external_consul).then(|| SocketAddr::from(([127, 0, 0, 1], port)));
-        let dns = self.listener(block, "dns_address", default(8600));
-        let mut consul_api = self.listener(block, "consul_api_address", default(8500));
+        let dns = self.listen_address(block, "dns_address", default(8600));
+        let mut consul_api = self.listen_address(block, "consul_api_address", default(8500));
         let tls = root.block("tls");
         if tls.bool_or("http", false) && tls.bool_or("verify_https_client", false) {
             if consul_api.is_some() && block.entry("consul_api_address").is_some() {
@@ -38,7 +38,7 @@ impl Decoder {
         }
     }
 
-    fn listener(&mut self, block: Block<'_>, key: &str, default: Option<SocketAddr>) -> Option<SocketAddr> {
+    fn listen_address(&mut self, block: Block<'_>, key: &str, default: Option<SocketAddr>) -> Option<SocketAddr> {
         let Some(text) = block.text(key) else { return default };
         let address = text.parse().ok();
         if address.is_none() && text != "off" {

@@ -33,7 +33,7 @@ const ALWAYS_TRUE: [(&str, &str); 5] = [
 impl Decoder {
     pub(super) fn warn_about_ineffective_keys(&mut self, root: Block<'_>, config: &Config) {
         for (path, reason) in ALWAYS_TRUE {
-            let (block, key) = root.parent_of(path);
+            let (block, key) = root.parent_block_and_key(path);
             if !block.bool_or(key, true) {
                 self.warn(block.position(key), format!("{path:?} = false has no effect: {reason}"));
             }
@@ -106,7 +106,7 @@ impl Decoder {
         ];
         for (_, paths, reason) in rules.into_iter().filter(|(applies, ..)| *applies) {
             for path in paths {
-                let (block, key) = root.parent_of(path);
+                let (block, key) = root.parent_block_and_key(path);
                 if block.entry(key).is_some() {
                     self.warn(block.position(key), format!("{path:?} has no effect {reason}"));
                 }

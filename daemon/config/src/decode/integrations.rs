@@ -88,7 +88,7 @@ impl Decoder {
     /// `None` without an address: nomadd then serves Consul's service catalog API itself.
     pub(super) fn consul(&mut self, block: Block<'_>, interfaces: &Interfaces) -> Option<Consul> {
         let configured = block.text("address").filter(|address| !address.is_empty())?;
-        let address = address::expand(configured, interfaces).unwrap_or_else(|message| {
+        let address = address::expand_templates(configured, interfaces).unwrap_or_else(|message| {
             self.error(block.position("address"), format!("consul \"address\": {message}"));
             String::new()
         });

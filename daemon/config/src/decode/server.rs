@@ -13,7 +13,7 @@ impl Decoder {
         let preemption = scheduler.block("preemption_config");
         self.check_one_of(scheduler, "scheduler_algorithm", &["binpack", "spread"]);
         let enabled = block.bool_or("enabled", false) || development;
-        let join = self.join(block);
+        let join = self.server_join(block);
         // With join addresses and no `bootstrap_expect`, a server waits to join an existing cluster.
         let default_bootstrap_expect = i64::from(join.start.is_empty() && join.retry.is_empty());
         let bootstrap_expect = self.integer(block, "bootstrap_expect", default_bootstrap_expect, 0..=15).unsigned_abs();
@@ -74,7 +74,7 @@ impl Decoder {
                 memory_oversubscription: scheduler.bool_or("memory_oversubscription_enabled", false),
                 reject_job_registration: scheduler.bool_or("reject_job_registration", false),
                 pause_eval_broker: scheduler.bool_or("pause_eval_broker", false),
-                node_limit: self
+                max_scored_nodes: self
                     .integer(scheduler, "node_limit_for_feasibility_checks", 0, 0..=1_000_000)
                     .unsigned_abs(),
                 preempt_batch: preemption.bool_or("batch_scheduler_enabled", false),
@@ -86,7 +86,7 @@ impl Decoder {
     }
 
     /// Reads `server_join` and the deprecated keys of the same names in the enclosing block.
-    pub(super) fn join(&mut self, block: Block<'_>) -> Join {
+    pub(super) fn server_join(&mut self, block: Block<'_>) -> Join {
         let server_join = block.block("server_join");
         let mut join = Join {
             start: block.strings("start_join"),

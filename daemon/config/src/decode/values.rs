@@ -66,7 +66,7 @@ impl Decoder {
         self.check_paths(root);
         self.check_durations(root);
         self.check_peer_addresses(root);
-        if config.server.enabled && config.mode == Mode::Configured {
+        if config.server.enabled && config.mode == Mode::Normal {
             self.check_listeners(root.block("ports"), config);
         }
         if root.block("server").number("max_heartbeats_per_second").is_some_and(|rate| rate <= 0.0) {
@@ -83,7 +83,7 @@ impl Decoder {
     fn check_paths(&mut self, root: Block<'_>) {
         let mut keys: Vec<(String, Block<'_>, &str)> = Vec::new();
         for path in PATH_KEYS {
-            let (block, key) = root.parent_of(path);
+            let (block, key) = root.parent_block_and_key(path);
             keys.push((path.to_owned(), block, key));
         }
         for service in ["consul", "vault"] {
@@ -117,7 +117,7 @@ impl Decoder {
         ];
         for (paths, min, rule) in rules {
             for path in paths {
-                let (block, key) = root.parent_of(path);
+                let (block, key) = root.parent_block_and_key(path);
                 let value = block.duration(key, min);
                 if value < min {
                     self.warn(
@@ -131,7 +131,7 @@ impl Decoder {
 
     fn check_peer_addresses(&mut self, root: Block<'_>) {
         for path in JOIN_KEYS {
-            let (block, key) = root.parent_of(path);
+            let (block, key) = root.parent_block_and_key(path);
             for (index, text) in block.strings(key).iter().enumerate() {
                 let is_command_or_auto_join =
                     text.starts_with("exec:") || text.starts_with("exec=") || text.contains("provider=");
@@ -162,8 +162,8 @@ impl Decoder {
     }
 
     fn check_listeners(&mut self, ports: Block<'_>, config: &Config) {
-        let serf = config.serf.get(..1).unwrap_or_default();
-        let listeners = [("http", &config.http[..]), ("rpc", &config.rpc[..]), ("serf", serf)];
+        let serf = config.serf_addresses.get(..1).unwrap_or_default();
+        let listeners = [("http", &config.http_addresses[..]), ("rpc", &config.rpc_addresses[..]), ("serf", serf)];
         for (index, (first, addresses)) in listeners.iter().enumerate() {
             for (second, other_addresses) in &listeners[index + 1..] {
                 let Some(conflict) =
@@ -183,7 +183,7 @@ impl Decoder {
 
     fn check_node(&mut self, client: Block<'_>) {
         for path in ["reservable_cores", "reserved.cores"] {
-            let (block, key) = client.parent_of(path);
+            let (block, key) = client.parent_block_and_key(path);
             if let Some(text) = block.text(key).filter(|text| !is_core_list(text)) {
                 let message = format!("\"client.{path}\" must be a list of cores such as \"0-2,7\", not {text:?}");
                 self.error(block.position(key), message);

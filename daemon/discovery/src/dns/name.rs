@@ -22,7 +22,7 @@ impl Zone {
 
 /// The meaning of a name. All text is in lower case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lookup {
+pub enum ParsedName {
     /// The zone itself.
     Apex,
     /// `ns.ZONE`, which is this agent.
@@ -46,17 +46,17 @@ pub enum Lookup {
 }
 
 /// Parses a name; `None` if it is in neither zone.
-pub fn parse(name: &Name) -> Option<(Zone, Lookup)> {
+pub fn parse(name: &Name) -> Option<(Zone, ParsedName)> {
     let last = name.iter().next_back()?;
     let zone =
         [Zone::Consul, Zone::Nomad].into_iter().find(|zone| last.eq_ignore_ascii_case(zone.label().as_bytes()))?;
     let lowercase: Vec<String> = name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
     let labels: Vec<&str> = lowercase[..lowercase.len() - 1].iter().map(String::as_str).collect();
     let lookup = match (zone, labels.as_slice()) {
-        (_, []) => Lookup::Apex,
-        (_, ["ns"]) => Lookup::NameServer,
+        (_, []) => ParsedName::Apex,
+        (_, ["ns"]) => ParsedName::NameServer,
         (_, [hex, "addr"] | [hex, "addr", _]) if from_hex(hex).is_some() => {
-            from_hex(hex).map_or(Lookup::Unknown, Lookup::Address)
+            from_hex(hex).map_or(ParsedName::Unknown, ParsedName::Address)
         }
         (Zone::Consul, [prefix @ .., "service"]) => service_lookup(prefix, None, None),
         (Zone::Consul, [prefix @ .., "node"]) => node_lookup(prefix, None),
@@ -66,28 +66,28 @@ pub fn parse(name: &Name) -> Option<(Zone, Lookup)> {
             service_lookup(&[name, tag], rest.first().copied(), None)
         }
         (Zone::Nomad, [prefix @ .., "service", namespace]) => service_lookup(prefix, None, Some(namespace)),
-        (_, [_] | ["addr", _]) => Lookup::EmptyNonTerminal,
-        _ => Lookup::Unknown,
+        (_, [_] | ["addr", _]) => ParsedName::EmptyNonTerminal,
+        _ => ParsedName::Unknown,
     };
     Some((zone, lookup))
 }
 
-fn service_lookup(labels: &[&str], datacenter: Option<&str>, namespace: Option<&str>) -> Lookup {
+fn service_lookup(labels: &[&str], datacenter: Option<&str>, namespace: Option<&str>) -> ParsedName {
     let (name, tag) = match labels {
-        [] => return Lookup::EmptyNonTerminal,
+        [] => return ParsedName::EmptyNonTerminal,
         [name, tag] if name.starts_with('_') && tag.starts_with('_') => {
             (&name[1..], Some(&tag[1..]).filter(|tag| *tag != "tcp").map(str::to_owned))
         }
         [tags @ .., name] => (*name, (!tags.is_empty()).then(|| tags.join("."))),
     };
     let (datacenter, namespace) = (datacenter.map(str::to_owned), namespace.map(str::to_owned));
-    Lookup::Service { name: name.to_owned(), tag, datacenter, namespace }
+    ParsedName::Service { name: name.to_owned(), tag, datacenter, namespace }
 }
 
-fn node_lookup(labels: &[&str], datacenter: Option<&str>) -> Lookup {
+fn node_lookup(labels: &[&str], datacenter: Option<&str>) -> ParsedName {
     match labels {
-        [] => Lookup::EmptyNonTerminal,
-        _ => Lookup::Node { name: labels.join("."), datacenter: datacenter.map(str::to_owned) },
+        [] => ParsedName::EmptyNonTerminal,
+        _ => ParsedName::Node { name: labels.join("."), datacenter: datacenter.map(str::to_owned) },
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn parses_every_name_form() {
         let lookup = |text: &str| parse(&Name::from_ascii(text).unwrap()).map(|(_, lookup)| lookup);
-        let web = |tag: Option<&str>, datacenter: Option<&str>, namespace: Option<&str>| Lookup::Service {
+        let web = |tag: Option<&str>, datacenter: Option<&str>, namespace: Option<&str>| ParsedName::Service {
             name: "web".into(),
             tag: tag.map(Into::into),
             datacenter: datacenter.map(Into::into),
@@ -133,11 +133,11 @@ mod tests {
             ("_web._tcp.service.consul.", web(None, None, None)),
             ("_web._blue.dc2.consul.", web(Some("blue"), Some("dc2"), None)),
             ("web.service.prod.nomad.", web(None, None, Some("prod"))),
-            ("a.lan.node.consul.", Lookup::Node { name: "a.lan".into(), datacenter: None }),
-            ("0a000001.addr.dc1.consul.", Lookup::Address([10, 0, 0, 1].into())),
-            ("service.consul.", Lookup::EmptyNonTerminal),
-            ("web.query.consul.", Lookup::Unknown),
-            ("consul.", Lookup::Apex),
+            ("a.lan.node.consul.", ParsedName::Node { name: "a.lan".into(), datacenter: None }),
+            ("0a000001.addr.dc1.consul.", ParsedName::Address([10, 0, 0, 1].into())),
+            ("service.consul.", ParsedName::EmptyNonTerminal),
+            ("web.query.consul.", ParsedName::Unknown),
+            ("consul.", ParsedName::Apex),
         ] {
             assert_eq!(lookup(name), Some(expected), "{name}");
         }

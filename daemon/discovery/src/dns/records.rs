@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use nomadd_model::{CatalogNode, CheckState, DataValue};
+use nomadd_model::{CatalogNode, CheckState, SubscriptionValue};
 
-use super::name::{Lookup, Zone, to_hex};
+use super::name::{ParsedName, Zone, to_hex};
 use crate::catalog::{AgentIdentity, InstanceWithNode, is_in_datacenter};
 
 /// The maximum length in bytes of one string of a TXT record.
@@ -48,12 +48,12 @@ impl Answer {
 
 impl Question<'_> {
     /// The answer for a name in one of the agent's zones.
-    pub fn answer(&self, zone: Zone, lookup: &Lookup, value: &DataValue) -> Answer {
+    pub fn answer(&self, zone: Zone, lookup: &ParsedName, value: &SubscriptionValue) -> Answer {
         let found = match lookup {
-            Lookup::Apex => Some(self.apex_answer(zone)),
-            Lookup::NameServer => Some(Answer::from_records(self.host_record(&self.identity.address))),
-            Lookup::Address(address) => Some(Answer::from_records(self.address_record(*address))),
-            Lookup::Service { tag, datacenter, .. } => {
+            ParsedName::Apex => Some(self.apex_answer(zone)),
+            ParsedName::NameServer => Some(Answer::from_records(self.host_record(&self.identity.address))),
+            ParsedName::Address(address) => Some(Answer::from_records(self.address_record(*address))),
+            ParsedName::Service { tag, datacenter, .. } => {
                 let mut instances =
                     InstanceWithNode::list(value, self.identity.datacenter_filter(datacenter.as_deref()));
                 instances.retain(|entry| {
@@ -65,7 +65,7 @@ impl Question<'_> {
                     _ => self.address_answer(&instances),
                 })
             }
-            Lookup::Node { name, datacenter } => {
+            ParsedName::Node { name, datacenter } => {
                 let datacenter = self.identity.datacenter_filter(datacenter.as_deref());
                 let matching_nodes = value.nodes.iter().filter(|node| node.name.eq_ignore_ascii_case(name));
                 // A reinstalled host has two nodes with the same name until the old one is garbage-collected.
@@ -74,8 +74,8 @@ impl Question<'_> {
                     .max_by_key(|node| node.alive)
                     .map(|node| self.node_answer(node))
             }
-            Lookup::EmptyNonTerminal => Some(Answer::default()),
-            Lookup::Unknown => None,
+            ParsedName::EmptyNonTerminal => Some(Answer::default()),
+            ParsedName::Unknown => None,
         };
         let mut answer = found.unwrap_or_else(|| Answer::error(ResponseCode::NXDomain));
         if answer.answers.is_empty() {
@@ -85,7 +85,7 @@ impl Question<'_> {
     }
 
     /// The name of the node, or else the service, at an address.
-    pub fn reverse_answer(&self, address: IpAddr, value: &DataValue) -> Option<Answer> {
+    pub fn reverse_answer(&self, address: IpAddr, value: &SubscriptionValue) -> Option<Answer> {
         let matches_address = |text: &str| text.parse() == Ok(address);
         let name = match value.nodes.iter().filter(|node| matches_address(&node.address)).max_by_key(|node| node.alive)
         {

@@ -9,14 +9,14 @@ use std::time::Duration;
 use nomadd_discovery::{CacheFull, MAX_ON_DEMAND_KEYS};
 use tokio::time::sleep;
 
-use crate::support::{catalog_value, new_cache, service_key};
+use crate::support::{new_cache, service_instances_value, service_key};
 
 #[tokio::test(start_paused = true)]
 async fn readers_share_one_subscription_that_lingers_after_them() {
     let (servers, cache, _) = new_cache();
     let (mut first, mut second) = (cache.watch(service_key("web")), cache.watch(service_key("web")));
-    tokio::join!(first.value(), second.value());
-    servers.set(&service_key("web"), catalog_value(2, vec![]));
+    tokio::join!(first.wait_for_value(), second.wait_for_value());
+    servers.set(&service_key("web"), service_instances_value(2, vec![]));
     second.changed().await;
     assert_eq!(first.current().unwrap().index, 2);
     sleep(Duration::from_secs(600)).await;
@@ -31,15 +31,15 @@ async fn readers_share_one_subscription_that_lingers_after_them() {
 #[tokio::test(start_paused = true)]
 async fn the_last_value_is_served_through_an_outage() {
     let (servers, cache, _) = new_cache();
-    servers.set(&service_key("web"), catalog_value(2, vec![]));
+    servers.set(&service_key("web"), service_instances_value(2, vec![]));
     let mut watch = cache.watch(service_key("web"));
-    watch.value().await;
+    watch.wait_for_value().await;
     servers.set(&service_key("web"), None);
     sleep(Duration::from_secs(100)).await;
     assert_eq!(watch.current().unwrap().index, 2);
     let attempts = servers.subscribe_calls.load(Ordering::Relaxed);
     assert!((20..70).contains(&attempts), "{attempts} attempts do not fit a capped backoff");
-    servers.set(&service_key("web"), catalog_value(3, vec![]));
+    servers.set(&service_key("web"), service_instances_value(3, vec![]));
     watch.changed().await;
     assert_eq!(watch.current().unwrap().index, 3);
 }
@@ -47,12 +47,12 @@ async fn the_last_value_is_served_through_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn on_demand_keys_never_evict_task_keys() {
     let (_, cache, _) = new_cache();
-    cache.watch(service_key("template")).value().await;
+    cache.watch(service_key("template")).wait_for_value().await;
     let watch_nth_key = |number: usize| cache.watch_on_demand(service_key(&number.to_string()));
     let mut watches: Vec<_> = (0..MAX_ON_DEMAND_KEYS).map(|number| watch_nth_key(number).unwrap()).collect();
     assert_eq!(watch_nth_key(MAX_ON_DEMAND_KEYS).unwrap_err(), CacheFull);
-    cache.watch(service_key("another-template")).value().await;
+    cache.watch(service_key("another-template")).wait_for_value().await;
     watches.pop();
-    watch_nth_key(MAX_ON_DEMAND_KEYS).unwrap().value().await;
+    watch_nth_key(MAX_ON_DEMAND_KEYS).unwrap().wait_for_value().await;
     assert!(cache.watch(service_key("template")).current().is_some());
 }

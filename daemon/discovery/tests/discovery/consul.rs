@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use nomadd_discovery::{Backend, BackendError, BlockingQuery, KvListing, Permissions};
-use nomadd_model::{Bytes, DataKey, KvEntry, KvWrite, Redacted};
+use nomadd_model::{Bytes, KvEntry, KvWrite, Redacted, SubscriptionKey};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{catalog_value, service_key, start_agent, web_service};
+use crate::support::{service_instances_value, service_key, start_agent, web_service};
 
 /// A stand-in for the agent's access to the servers, with four KV keys. A token is the name of the namespace whose
 /// services it may read; the empty token may read everything.
@@ -54,9 +54,12 @@ impl Backend for FakeBackend {
 }
 
 /// The head and the body of the response.
-async fn request(api: SocketAddr, line: &str) -> (String, String) {
+async fn request(api: SocketAddr, request_line: &str) -> (String, String) {
     let (mut stream, mut response) = (TcpStream::connect(api).await.unwrap(), String::new());
-    stream.write_all(format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(format!("{request_line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
     stream.read_to_string(&mut response).await.unwrap();
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.to_owned(), body.to_owned())
@@ -71,7 +74,7 @@ async fn get(api: SocketAddr, path: &str) -> Value {
 #[tokio::test]
 async fn parameters_select_instances_nodes_and_checks() {
     let agent = start_agent(vec![]);
-    for key in [service_key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
+    for key in [service_key("web"), SubscriptionKey::Nodes, SubscriptionKey::ConsulCatalog] {
         agent.servers.set(&key, web_service());
     }
     for (path, field, expected) in [
@@ -109,7 +112,7 @@ async fn blocking_query_returns_on_change_or_timeout() {
     let blocked = tokio::spawn(request(api, "GET /v1/health/service/web?index=7&wait=60000ms"));
     let (head, _) = request(api, "GET /v1/health/service/web?index=7&wait=200ms").await;
     assert!(head.contains("x-consul-index: 7\r\n") && !blocked.is_finished(), "{head}");
-    agent.servers.set(&service_key("web"), catalog_value(8, vec![]));
+    agent.servers.set(&service_key("web"), service_instances_value(8, vec![]));
     let (head, body) = blocked.await.unwrap();
     assert!(head.contains("x-consul-index: 8\r\n") && body == "[]", "{head} {body}");
 }
@@ -157,7 +160,7 @@ async fn a_token_sees_only_the_instances_of_its_namespaces_and_no_node_metadata(
     agent.listeners.set_backend(Arc::new(FakeBackend));
     let mut catalog = web_service();
     Arc::make_mut(&mut catalog.as_mut().unwrap().instances[0]).namespace = "team".into();
-    for key in [service_key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
+    for key in [service_key("web"), SubscriptionKey::Nodes, SubscriptionKey::ConsulCatalog] {
         agent.servers.set(&key, catalog.clone());
     }
     let entries = get(agent.api, "health/service/web?token=team").await;

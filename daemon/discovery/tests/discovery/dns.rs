@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
-use nomadd_discovery::{Config, Listeners, Service};
-use nomadd_model::{CheckState, DataKey, DataValue, ServiceRegistrationStub};
+use nomadd_discovery::{Config, ListenerKind, Listeners};
+use nomadd_model::{CheckState, ServiceRegistrationStub, SubscriptionKey, SubscriptionValue};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::support::{catalog_value, config, instance, new_cache, service_key, start_agent, web_service};
+use crate::support::{config, instance, new_cache, service_instances_value, service_key, start_agent, web_service};
 
 fn query(name: &str, kind: RecordType) -> Message {
     let mut message = Message::query();
@@ -52,17 +52,20 @@ async fn consul_and_nomad_zones_resolve_to_healthy_instances() {
     use RecordType::{A, AAAA, NS, PTR, SRV, TXT};
     use ResponseCode::{NXDomain, NoError};
     let agent = start_agent(vec![]);
-    let nomad_service_key = DataKey::NomadService { namespace: "prod".into(), name: "Api".into() };
+    let nomad_service_key = SubscriptionKey::NomadService { namespace: "prod".into(), name: "Api".into() };
     let services = vec![ServiceRegistrationStub { service_name: "Api".into(), tags: vec![] }];
-    let list = DataValue { services, ..DataValue::default() };
-    agent.servers.set(&DataKey::NomadServices { namespace: "prod".into() }, Some(list));
-    for key in [service_key("web"), nomad_service_key, DataKey::Nodes, DataKey::ConsulCatalog] {
+    let list = SubscriptionValue { services, ..SubscriptionValue::default() };
+    agent.servers.set(&SubscriptionKey::NomadServices { namespace: "prod".into() }, Some(list));
+    for key in [service_key("web"), nomad_service_key, SubscriptionKey::Nodes, SubscriptionKey::ConsulCatalog] {
         agent.servers.set(&key, web_service());
     }
-    agent.servers.set(&service_key("six"), catalog_value(1, vec![instance(1, "fd00::1", 1, "", CheckState::Passing)]));
     agent
         .servers
-        .set(&service_key("alias"), catalog_value(1, vec![instance(1, "db.example", 1, "", CheckState::Passing)]));
+        .set(&service_key("six"), service_instances_value(1, vec![instance(1, "fd00::1", 1, "", CheckState::Passing)]));
+    agent.servers.set(
+        &service_key("alias"),
+        service_instances_value(1, vec![instance(1, "db.example", 1, "", CheckState::Passing)]),
+    );
     for (name, kind, code, expected) in [
         ("Web.service.consul.", A, NoError, "10.1.0.1, 10.1.0.2"),
         ("web.service.dc1.consul.", A, NoError, "10.1.0.1, 10.1.0.2"),
@@ -102,7 +105,7 @@ async fn consul_and_nomad_zones_resolve_to_healthy_instances() {
 async fn a_large_service_fits_each_transport() {
     let agent = start_agent(vec![]);
     let instances = (1..=200).map(|n| instance(1, &format!("10.2.0.{n}"), n, "", CheckState::Passing));
-    agent.servers.set(&service_key("web"), catalog_value(1, instances.collect()));
+    agent.servers.set(&service_key("web"), service_instances_value(1, instances.collect()));
     let mut query = query("web.service.consul.", RecordType::SRV);
     let without_edns = query_udp(agent.dns, &query).await;
     assert_eq!((without_edns.answers.len(), without_edns.metadata.truncation), (3, false));
@@ -178,12 +181,12 @@ async fn listener_skips_a_busy_port_and_releases_its_port_to_a_job() {
     let agent = start_agent(vec![]);
     let (_, cache, runtime) = new_cache();
     let second = Listeners::start(Config { dns: Some(agent.dns), ..config(vec![]) }, Arc::new(cache), &runtime);
-    assert_eq!(second.address(Service::Dns), None);
-    assert!(second.address(Service::ConsulApi).is_some());
+    assert_eq!(second.address(ListenerKind::Dns), None);
+    assert!(second.address(ListenerKind::ConsulApi).is_some());
 
     let _connected = TcpStream::connect(agent.dns).await.unwrap();
-    agent.listeners.release_ports(&[agent.dns.port()]).await;
+    agent.listeners.close_on_ports(&[agent.dns.port()]).await;
     TcpListener::bind(agent.dns).await.unwrap();
     UdpSocket::bind(agent.dns).await.unwrap();
-    assert_eq!(agent.listeners.address(Service::ConsulApi), Some(agent.api));
+    assert_eq!(agent.listeners.address(ListenerKind::ConsulApi), Some(agent.api));
 }

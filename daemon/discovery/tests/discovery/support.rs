@@ -8,38 +8,40 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use futures_util::StreamExt as _;
-use nomadd_discovery::{AgentIdentity, Cache, Config, Listeners, Service, Source, SourceError, Updates};
-use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, InstanceCheck, NodeId, ServiceInstance};
+use nomadd_discovery::{AgentIdentity, Cache, CacheSource, Config, ListenerKind, Listeners, SourceError, ValueStream};
+use nomadd_model::{
+    CatalogNode, CheckState, InstanceCheck, NodeId, ServiceInstance, SubscriptionKey, SubscriptionValue,
+};
 use nomadd_runtime::Runtime;
 use tokio::sync::watch;
 
 /// A fake for the servers. `None` in a channel means that they are down.
 #[derive(Default)]
 pub struct FakeServers {
-    values: Mutex<HashMap<DataKey, watch::Sender<Option<DataValue>>>>,
+    values: Mutex<HashMap<SubscriptionKey, watch::Sender<Option<SubscriptionValue>>>>,
     pub subscribe_calls: AtomicUsize,
 }
 
 impl FakeServers {
-    fn channel(&self, key: &DataKey) -> watch::Sender<Option<DataValue>> {
+    fn channel(&self, key: &SubscriptionKey) -> watch::Sender<Option<SubscriptionValue>> {
         let mut values = self.values.lock().unwrap();
-        values.entry(key.clone()).or_insert_with(|| watch::Sender::new(Some(DataValue::default()))).clone()
+        values.entry(key.clone()).or_insert_with(|| watch::Sender::new(Some(SubscriptionValue::default()))).clone()
     }
-    pub fn set(&self, key: &DataKey, value: Option<DataValue>) {
+    pub fn set(&self, key: &SubscriptionKey, value: Option<SubscriptionValue>) {
         self.channel(key).send_replace(value);
     }
-    pub fn open_streams(&self, key: &DataKey) -> usize {
+    pub fn open_streams(&self, key: &SubscriptionKey) -> usize {
         self.channel(key).receiver_count()
     }
 }
 
 #[async_trait]
-impl Source for FakeServers {
-    async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
+impl CacheSource for FakeServers {
+    async fn subscribe(&self, key: &SubscriptionKey) -> Result<ValueStream, SourceError> {
         self.subscribe_calls.fetch_add(1, Ordering::Relaxed);
         let mut receiver = self.channel(key).subscribe();
         receiver.mark_changed();
-        let next = |mut receiver: watch::Receiver<Option<DataValue>>| async move {
+        let next = |mut receiver: watch::Receiver<Option<SubscriptionValue>>| async move {
             receiver.changed().await.ok()?;
             let value = receiver.borrow_and_update().clone();
             Some((value.ok_or_else(|| SourceError::new("down")), receiver))
@@ -49,7 +51,7 @@ impl Source for FakeServers {
 }
 
 pub fn new_cache() -> (Arc<FakeServers>, Cache, Runtime) {
-    let (servers, runtime) = (Arc::new(FakeServers::default()), Runtime::real(1));
+    let (servers, runtime) = (Arc::new(FakeServers::default()), Runtime::with_blocking_threads(1));
     (Arc::clone(&servers), Cache::new(servers, runtime.clone()), runtime)
 }
 
@@ -70,12 +72,12 @@ pub fn config(recursors: Vec<SocketAddr>) -> Config {
 pub fn start_agent(recursors: Vec<SocketAddr>) -> TestAgent {
     let (servers, cache, runtime) = new_cache();
     let listeners = Listeners::start(config(recursors), Arc::new(cache), &runtime);
-    let [dns, api] = [Service::Dns, Service::ConsulApi].map(|service| listeners.address(service).unwrap());
+    let [dns, api] = [ListenerKind::Dns, ListenerKind::ConsulApi].map(|service| listeners.address(service).unwrap());
     TestAgent { servers, listeners, dns, api }
 }
 
-pub fn service_key(name: &str) -> DataKey {
-    DataKey::ConsulService { name: name.into() }
+pub fn service_key(name: &str) -> SubscriptionKey {
+    SubscriptionKey::ConsulService { name: name.into() }
 }
 
 /// Nodes n1 and n2 are alive, in dc1 and dc2; n3 is down.
@@ -103,18 +105,18 @@ pub fn instance(node_number: u8, address: &str, port: u16, tag: &str, state: Che
     }
 }
 
-pub fn catalog_value(index: u64, instances: Vec<ServiceInstance>) -> Option<DataValue> {
+pub fn service_instances_value(index: u64, instances: Vec<ServiceInstance>) -> Option<SubscriptionValue> {
     let instances = instances.into_iter().map(Arc::new).collect();
-    Some(DataValue { index, instances, nodes: [1, 2, 3].map(node).into(), ..DataValue::default() })
+    Some(SubscriptionValue { index, instances, nodes: [1, 2, 3].map(node).into(), ..SubscriptionValue::default() })
 }
 
 /// One instance that passes, one that warns, one that fails, and one on a node that is down.
-pub fn web_service() -> Option<DataValue> {
+pub fn web_service() -> Option<SubscriptionValue> {
     let instances = vec![
         instance(1, "10.1.0.1", 81, "blue", CheckState::Passing),
         instance(2, "10.1.0.2", 82, "green", CheckState::Warning),
         instance(1, "10.1.0.3", 83, "red", CheckState::Critical),
         instance(3, "10.1.0.4", 84, "blue", CheckState::Passing),
     ];
-    catalog_value(7, instances)
+    service_instances_value(7, instances)
 }

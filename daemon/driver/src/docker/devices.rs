@@ -25,7 +25,7 @@ pub fn exposes_host(path: &Path) -> bool {
         || canonical.is_dir()
             && host_devices()
                 .iter()
-                .any(|device| device.host.starts_with(&canonical) && is_host_sensitive(&device.host))
+                .any(|device| device.host_path.starts_with(&canonical) && is_host_sensitive(&device.host_path))
 }
 
 fn is_host_sensitive(device: &Path) -> bool {
@@ -37,10 +37,10 @@ fn is_host_sensitive(device: &Path) -> bool {
     let name = relative.to_string_lossy();
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     // Generic SCSI devices and the host's consoles, but not `sgx_enclave` or `ttyUSB0`.
-    let is_numbered = ["sg", "tty"].iter().any(|kind| name.strip_prefix(kind).is_some_and(is_number));
+    let is_scsi_or_console = ["sg", "tty"].iter().any(|kind| name.strip_prefix(kind).is_some_and(is_number));
     let is_raw = RAW_DEVICE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     // `vcs*` devices expose the consoles' screen contents.
-    is_disk || is_numbered || is_raw || name.starts_with("vcs") || ["mem", "kmem", "port"].contains(&&*name)
+    is_disk || is_scsi_or_console || is_raw || name.starts_with("vcs") || ["mem", "kmem", "port"].contains(&&*name)
 }
 
 /// Lists the host's shareable devices. As in Docker, symbolic links are left out.
@@ -59,11 +59,11 @@ pub fn host_devices() -> Vec<Device> {
             if kind.is_dir() {
                 directories.push(path);
             } else if kind.is_char_device() || kind.is_block_device() {
-                devices.push(Device { host: path.clone(), target: path });
+                devices.push(Device { host_path: path.clone(), target: path });
             }
         }
     }
-    devices.sort_by(|a, b| a.host.cmp(&b.host));
+    devices.sort_by(|a, b| a.host_path.cmp(&b.host_path));
     devices
 }
 
@@ -74,8 +74,8 @@ mod tests {
     #[test]
     fn disks_memory_and_terminals_expose_the_host() {
         for device in host_devices() {
-            let is_disk = fs::metadata(&device.host).is_ok_and(|metadata| metadata.file_type().is_block_device());
-            assert!(!is_disk || exposes_host(&device.host), "{device:?}");
+            let is_disk = fs::metadata(&device.host_path).is_ok_and(|metadata| metadata.file_type().is_block_device());
+            assert!(!is_disk || exposes_host(&device.host_path), "{device:?}");
         }
         for path in ["mem", "sg0", "bsg/0:0:0:0", "nvme0", "ng0n1", "mtd0", "mtd0ro", "pts/0", "shm", "fd/999", "."] {
             assert!(exposes_host(&Path::new("/dev").join(path)), "{path}");

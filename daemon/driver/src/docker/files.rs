@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use nomadd_supervisor::container::{Access, Mount};
-use nomadd_taskconfig::docker::names;
+use nomadd_taskconfig::docker::name_resolution;
 
 use crate::schema::{ConfigError, ConfigReader};
 
@@ -24,12 +24,12 @@ const DEFAULT_HOSTS: &str =
 
 /// The name resolution settings of one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NameResolution(names::NameResolution);
+pub struct NameResolution(name_resolution::NameResolution);
 
 impl NameResolution {
     /// Parses `extra_hosts` and `dns_*`. `gateway` is the address that `host-gateway` stands for.
     pub fn read(config: &ConfigReader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
-        names::NameResolution::read(config, gateway).map(Self)
+        name_resolution::NameResolution::read(config, gateway).map(Self)
     }
 
     /// Uses the agent's name servers unless the task names its own.
@@ -58,7 +58,7 @@ impl NameResolution {
 
     /// Builds `/etc/resolv.conf`. The task's settings replace the corresponding lines of `base`.
     fn resolv_conf(&self, base: &str) -> String {
-        let names::NameResolution { servers, search_domains, options, .. } = &self.0;
+        let name_resolution::NameResolution { servers, search_domains, options, .. } = &self.0;
         let replaced = |line: &str| match line.split_ascii_whitespace().next() {
             Some("nameserver") => !servers.is_empty(),
             Some("search" | "domain") => !search_domains.is_empty(),
@@ -160,7 +160,7 @@ mod tests {
 
     fn read_name_resolution(mut config: Value, gateway: Option<IpAddr>) -> Result<NameResolution, String> {
         config["image"] = json!("x");
-        NameResolution::read(&ConfigReader::interpolated("docker", &KEYS, &config).unwrap(), gateway)
+        NameResolution::read(&ConfigReader::from_interpolated("docker", &KEYS, &config).unwrap(), gateway)
             .map_err(|error| error.to_string())
     }
 

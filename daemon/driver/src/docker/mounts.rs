@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use nomadd_supervisor::container::{Access, Mount, MountFlags, Propagation, Recursion, Source};
+use nomadd_supervisor::container::{Access, ContainerMountSource, Mount, MountFlags, Propagation, Recursion};
 use nomadd_taskconfig::docker::mounts::{BindPropagation, HostPath, MountConfig, MountSource, Tmpfs};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
@@ -25,7 +25,7 @@ pub struct MountSources<'a> {
 }
 
 /// Builds the mount for a configuration whose source has been resolved.
-pub fn build_mount(config: &MountConfig, source: Source) -> Mount {
+pub fn build_mount(config: &MountConfig, source: ContainerMountSource) -> Mount {
     let MountConfig { source: configured_source, container_path, readonly, nosuid, noexec } = config;
     let propagation = match configured_source {
         MountSource::Path(HostPath { propagation: BindPropagation::Slave, .. }) => Propagation::HostToTask,
@@ -43,13 +43,13 @@ pub fn build_mount(config: &MountConfig, source: Source) -> Mount {
 }
 
 /// Builds the source of a tmpfs mount.
-pub fn tmpfs_source(Tmpfs { size, mode, uid, gid }: Tmpfs) -> Source {
-    Source::Tmpfs { size, mode: mode.unwrap_or(0o1777), uid, gid }
+pub fn tmpfs_source(Tmpfs { size, mode, uid, gid }: Tmpfs) -> ContainerMountSource {
+    ContainerMountSource::Tmpfs { size, mode: mode.unwrap_or(0o1777), uid, gid }
 }
 
 impl MountSources<'_> {
     /// Resolves a source path, or returns the reason if it is missing or not allowed.
-    pub fn resolve(&self, path: &HostPath) -> Result<Source, String> {
+    pub fn resolve(&self, path: &HostPath) -> Result<ContainerMountSource, String> {
         let HostPath { path: text, create, recursive, propagation: _ } = path;
         // `join` leaves an absolute path unchanged.
         let path = self.task_directory.join(text);
@@ -62,7 +62,9 @@ impl MountSources<'_> {
             let relative = normalized.strip_prefix(self.allocation_dir).unwrap_or(&normalized);
             let found = resolve_beneath(self.allocation_dir, relative, create_missing).map_err(reject)?;
             return match self.is_task_writable(&self.allocation_dir.join(&found)) {
-                true => Ok(Source::BindBeneath { directory: self.allocation_dir.to_owned(), path: found }),
+                true => {
+                    Ok(ContainerMountSource::BindBeneath { directory: self.allocation_dir.to_owned(), path: found })
+                }
                 false => Err(format!("has the source {text:?}, a symbolic link that leaves the task's directories")),
             };
         }
@@ -72,7 +74,10 @@ impl MountSources<'_> {
             created.map_err(|error| format!("names {text:?}, which cannot be created: {error}"))?;
         }
         std::fs::metadata(&path).map_err(|error| format!("names the host path {text:?}: {error}"))?;
-        Ok(Source::Bind { path, recursion: if *recursive { Recursion::Recursive } else { Recursion::NonRecursive } })
+        Ok(ContainerMountSource::Bind {
+            path,
+            recursion: if *recursive { Recursion::Recursive } else { Recursion::NonRecursive },
+        })
     }
 
     /// Whether a path is inside a directory that the task can write to anyway. Their parents are excluded: write access
@@ -164,7 +169,7 @@ mod tests {
             shared_directory: &shared,
             volumes_enabled,
         };
-        let reader = ConfigReader::interpolated("docker", &keys::KEYS, &config).unwrap();
+        let reader = ConfigReader::from_interpolated("docker", &keys::KEYS, &config).unwrap();
         let mount_configs = mounts::read(&reader).map_err(|error| error.to_string())?;
         mount_configs.into_iter().map(|(_, mount_config)| resolve_mount(mount_config, &sources)).collect()
     }
@@ -175,7 +180,7 @@ mod tests {
             MountSource::Path(path) => ResolvedMount::Mount(build_mount(&config, sources.resolve(path)?)),
             MountSource::Tmpfs(options) => ResolvedMount::Mount(build_mount(&config, tmpfs_source(*options))),
             MountSource::Volume { name, copy_image_files } => {
-                let Mount { target, access, .. } = build_mount(&config, Source::Proc);
+                let Mount { target, access, .. } = build_mount(&config, ContainerMountSource::Proc);
                 ResolvedMount::Volume {
                     name: name.clone().unwrap(),
                     target,
@@ -197,7 +202,7 @@ mod tests {
     #[test]
     fn task_paths_are_always_allowed_and_host_paths_only_with_volumes_enabled() {
         let mount = resolve_one(json!({"volumes": ["local/data:/data:ro"]}), false);
-        let Source::BindBeneath { directory, path } = &mount.source else { panic!("{mount:?}") };
+        let ContainerMountSource::BindBeneath { directory, path } = &mount.source else { panic!("{mount:?}") };
         assert!(path == Path::new("web/local/data") && directory.join(path).is_dir());
         assert_eq!((mount.access, mount.target), (Access::ReadOnly, PathBuf::from("/data")));
         let error = resolve_all(json!({"volumes": ["/etc:/x"]}), false).unwrap_err();
@@ -218,8 +223,11 @@ mod tests {
         };
         let expected = [volume("db", "/db", Access::ReadWrite, true), volume("fresh", "/x", Access::ReadOnly, false)];
         assert_eq!(found[..2], expected);
-        assert!(matches!(&found[2], ResolvedMount::Mount(Mount { source: Source::Bind { .. }, .. })));
-        assert!(matches!(resolve_one(json!({"volumes": ["db:/db"]}), true).source, Source::BindBeneath { .. }));
+        assert!(matches!(&found[2], ResolvedMount::Mount(Mount { source: ContainerMountSource::Bind { .. }, .. })));
+        assert!(matches!(
+            resolve_one(json!({"volumes": ["db:/db"]}), true).source,
+            ContainerMountSource::BindBeneath { .. }
+        ));
     }
 
     #[test]
@@ -246,7 +254,7 @@ mod tests {
             ("local/here", "web/local"),
         ] {
             let mount = resolve_one(json!({"volumes": [format!("{source}:/x")]}), false);
-            let expected = Source::BindBeneath { directory: allocation_dir(), path: expected.into() };
+            let expected = ContainerMountSource::BindBeneath { directory: allocation_dir(), path: expected.into() };
             assert_eq!(mount.source, expected);
         }
     }
@@ -257,9 +265,9 @@ mod tests {
             json!({"mounts": [{"type": "tmpfs", "target": "/t", "tmpfs_options": {"size": 100, "mode": 448}}]}),
             false,
         );
-        assert_eq!(mount.source, Source::Tmpfs { size: Some(100), mode: 0o700, uid: 0, gid: 0 });
+        assert_eq!(mount.source, ContainerMountSource::Tmpfs { size: Some(100), mode: 0o700, uid: 0, gid: 0 });
         let mount = resolve_one(json!({"tmpfs": ["/scratch:rw,noexec,size=16m,mode=700,uid=7"]}), false);
-        assert_eq!(mount.source, Source::Tmpfs { size: Some(16 << 20), mode: 0o700, uid: 7, gid: 0 });
+        assert_eq!(mount.source, ContainerMountSource::Tmpfs { size: Some(16 << 20), mode: 0o700, uid: 7, gid: 0 });
         assert!(mount.flags.noexec && mount.target == Path::new("/scratch"));
         let volume = resolve_all(
             json!({"mount": [{"type": "volume", "source": "db", "target": "/db", "readonly": true}]}),

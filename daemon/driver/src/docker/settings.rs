@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nomadd_oci::wire::RegistryAccess;
+use nomadd_oci::wire::RegistryConnectionSettings;
 use serde_json::Value;
 
 use super::capability;
-use crate::schema::{ConfigError, ConfigReader, Key, ValueKind, key};
+use crate::schema::{ConfigError, ConfigKey, ConfigReader, ValueKind, optional_key};
 
 /// The configuration of a previously installed Docker daemon, whose mirrors and volumes are still honoured.
 pub(super) const DOCKER_DAEMON_CONFIG: &str = "/etc/docker/daemon.json";
@@ -88,66 +88,68 @@ impl Default for DockerConfig {
 
 /// The values of `extra_labels` that have an effect.
 const EXTRA_LABELS: [&str; 6] = ["job_id", "job_name", "task_group_name", "namespace", "node_id", "*"];
-const AUTH_KEYS: [Key; 2] = [key("config", ValueKind::Str), key("helper", ValueKind::Str)];
-const TLS_KEYS: [Key; 3] = [key("cert", ValueKind::Str), key("key", ValueKind::Str), key("ca", ValueKind::Str)];
-const LOGGING_KEYS: [Key; 4] = [
-    key("type", ValueKind::Str),
-    key("config", ValueKind::Map),
-    key("driver", ValueKind::Str),
-    key("options", ValueKind::Map),
+const AUTH_KEYS: [ConfigKey; 2] = [optional_key("config", ValueKind::Str), optional_key("helper", ValueKind::Str)];
+const TLS_KEYS: [ConfigKey; 3] =
+    [optional_key("cert", ValueKind::Str), optional_key("key", ValueKind::Str), optional_key("ca", ValueKind::Str)];
+const LOGGING_KEYS: [ConfigKey; 4] = [
+    optional_key("type", ValueKind::Str),
+    optional_key("config", ValueKind::Map),
+    optional_key("driver", ValueKind::Str),
+    optional_key("options", ValueKind::Map),
 ];
-const SOCKET_KEYS: [Key; 2] = [key("name", ValueKind::Str), key("socket_path", ValueKind::Str)];
-const DANGLING_CONTAINERS_KEYS: [Key; 4] = [
-    key("enabled", ValueKind::Bool),
-    key("dry_run", ValueKind::Bool),
-    key("period", ValueKind::Duration),
-    key("creation_grace", ValueKind::Duration),
+const SOCKET_KEYS: [ConfigKey; 2] = [optional_key("name", ValueKind::Str), optional_key("socket_path", ValueKind::Str)];
+const DANGLING_CONTAINERS_KEYS: [ConfigKey; 4] = [
+    optional_key("enabled", ValueKind::Bool),
+    optional_key("dry_run", ValueKind::Bool),
+    optional_key("period", ValueKind::Duration),
+    optional_key("creation_grace", ValueKind::Duration),
 ];
-const GC_KEYS: [Key; 5] = [
-    key("image", ValueKind::Bool),
-    key("image_delay", ValueKind::Duration),
-    key("image_disk_limit_mb", ValueKind::Number),
-    key("container", ValueKind::Bool),
-    key("dangling_containers", ValueKind::Blocks(&DANGLING_CONTAINERS_KEYS)),
+const GC_KEYS: [ConfigKey; 5] = [
+    optional_key("image", ValueKind::Bool),
+    optional_key("image_delay", ValueKind::Duration),
+    optional_key("image_disk_limit_mb", ValueKind::Number),
+    optional_key("container", ValueKind::Bool),
+    optional_key("dangling_containers", ValueKind::Blocks(&DANGLING_CONTAINERS_KEYS)),
 ];
-const VOLUMES_KEYS: [Key; 2] = [key("enabled", ValueKind::Bool), key("selinuxlabel", ValueKind::Str)];
-const ALLOWED_MODES_KEYS: [Key; 4] = [
-    key("pid", ValueKind::TextList),
-    key("ipc", ValueKind::TextList),
-    key("userns", ValueKind::TextList),
-    key("uts", ValueKind::TextList),
+const VOLUMES_KEYS: [ConfigKey; 2] =
+    [optional_key("enabled", ValueKind::Bool), optional_key("selinuxlabel", ValueKind::Str)];
+const ALLOWED_MODES_KEYS: [ConfigKey; 4] = [
+    optional_key("pid", ValueKind::StringList),
+    optional_key("ipc", ValueKind::StringList),
+    optional_key("userns", ValueKind::StringList),
+    optional_key("uts", ValueKind::StringList),
 ];
-const KEYS: [Key; 30] = [
-    key("enabled", ValueKind::Bool),
-    key("allow_caps", ValueKind::TextList),
-    key("allow_privileged", ValueKind::Bool),
-    key("allow_runtimes", ValueKind::TextList),
-    key("allowed_modes", ValueKind::Blocks(&ALLOWED_MODES_KEYS)),
-    key("auth", ValueKind::Blocks(&AUTH_KEYS)),
-    key("container_exists_attempts", ValueKind::Number),
-    key("disable_log_collection", ValueKind::Bool),
-    key("endpoint", ValueKind::Str),
-    key("extra_labels", ValueKind::TextList),
-    key("gc", ValueKind::Blocks(&GC_KEYS)),
-    key("image_pull_timeout", ValueKind::Duration),
-    key("infra_image", ValueKind::Str),
-    key("infra_image_pull_timeout", ValueKind::Duration),
-    key("insecure_registries", ValueKind::TextList),
-    key("logging", ValueKind::Blocks(&LOGGING_KEYS)),
-    key("nvidia_runtime", ValueKind::Str),
-    key("oom_score_adj", ValueKind::Number),
-    key("pids_limit", ValueKind::Number),
-    key("pull_activity_timeout", ValueKind::Duration),
-    key("registry_mirrors", ValueKind::TextList),
-    key("certs_dirs", ValueKind::TextList),
-    key("dns_servers", ValueKind::TextList),
-    key("socket", ValueKind::Blocks(&SOCKET_KEYS)),
-    key("socket_path", ValueKind::Str),
-    key("tls", ValueKind::Blocks(&TLS_KEYS)),
-    key("volumes", ValueKind::Blocks(&VOLUMES_KEYS)),
-    key("windows_allow_insecure_container_admin", ValueKind::Bool),
-    key("recover_stopped", ValueKind::Bool),
-    key("client_http_timeout", ValueKind::Duration),
+const KEYS: [ConfigKey; 30] = [
+    optional_key("enabled", ValueKind::Bool),
+    optional_key("allow_caps", ValueKind::StringList),
+    optional_key("allow_privileged", ValueKind::Bool),
+    optional_key("allow_runtimes", ValueKind::StringList),
+    optional_key("allowed_modes", ValueKind::Blocks(&ALLOWED_MODES_KEYS)),
+    optional_key("auth", ValueKind::Blocks(&AUTH_KEYS)),
+    optional_key("container_exists_attempts", ValueKind::Number),
+    optional_key("disable_log_collection", ValueKind::Bool),
+    optional_key("endpoint", ValueKind::Str),
+    optional_key("extra_labels", ValueKind::StringList),
+    optional_key("gc", ValueKind::Blocks(&GC_KEYS)),
+    optional_key("image_pull_timeout", ValueKind::Duration),
+    optional_key("infra_image", ValueKind::Str),
+    optional_key("infra_image_pull_timeout", ValueKind::Duration),
+    optional_key("insecure_registries", ValueKind::StringList),
+    optional_key("logging", ValueKind::Blocks(&LOGGING_KEYS)),
+    optional_key("nvidia_runtime", ValueKind::Str),
+    optional_key("oom_score_adj", ValueKind::Number),
+    optional_key("pids_limit", ValueKind::Number),
+    optional_key("pull_activity_timeout", ValueKind::Duration),
+    optional_key("registry_mirrors", ValueKind::StringList),
+    optional_key("certs_dirs", ValueKind::StringList),
+    optional_key("dns_servers", ValueKind::StringList),
+    optional_key("socket", ValueKind::Blocks(&SOCKET_KEYS)),
+    optional_key("socket_path", ValueKind::Str),
+    optional_key("tls", ValueKind::Blocks(&TLS_KEYS)),
+    optional_key("volumes", ValueKind::Blocks(&VOLUMES_KEYS)),
+    optional_key("windows_allow_insecure_container_admin", ValueKind::Bool),
+    optional_key("recover_stopped", ValueKind::Bool),
+    optional_key("client_http_timeout", ValueKind::Duration),
 ];
 /// Keys that only matter to a Docker or Podman daemon. They are accepted with a warning.
 const IGNORED_KEYS: [&str; 7] = [
@@ -163,7 +165,7 @@ const IGNORED_KEYS: [&str; 7] = [
 impl DockerConfig {
     /// Parses the block and returns the settings with any warnings.
     pub fn read(driver: &str, settings: &Value) -> Result<(Self, Vec<String>), ConfigError> {
-        let reader = ConfigReader::interpolated(driver, &KEYS, settings)?;
+        let reader = ConfigReader::from_interpolated(driver, &KEYS, settings)?;
         let mut config = Self::default();
         let mut warnings = Vec::new();
         for key in IGNORED_KEYS.iter().filter(|key| reader.has(key)) {
@@ -312,14 +314,18 @@ impl DockerConfig {
     }
 
     /// Returns the mirrors and TLS settings for a registry.
-    pub(super) fn registry_access(&self, registry: &str) -> RegistryAccess {
+    pub(super) fn registry_access(&self, registry: &str) -> RegistryConnectionSettings {
         let all_mirrors = self
             .registry_mirrors
             .clone()
             .unwrap_or_else(|| docker_mirrors(&read_docker_file(Path::new(DOCKER_DAEMON_CONFIG))));
         let mirrors =
             all_mirrors.into_iter().filter(|(mirrored, _)| mirrored == registry).map(|(_, url)| url).collect();
-        RegistryAccess { insecure: self.insecure_registries.clone(), certs_dirs: self.certs_dirs.clone(), mirrors }
+        RegistryConnectionSettings {
+            insecure: self.insecure_registries.clone(),
+            certs_dirs: self.certs_dirs.clone(),
+            mirrors,
+        }
     }
 }
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use nomadd_oci::{ImageConfig, Store};
+use nomadd_oci::{ImageConfig, ImageStore};
 use nomadd_supervisor::container::{
-    Access, ContainerSpec, ContainerUser, DEFAULT_APPARMOR_PROFILE, Device, Init, Mount, NamespaceMode, Network,
-    NewPrivileges, PrivilegeMode, Propagation, Recursion, Seccomp, Source, Streams, is_apparmor_profile_loaded,
-    task_mounts,
+    Access, ContainerMountSource, ContainerSpec, ContainerUser, DEFAULT_APPARMOR_PROFILE, Device, Init, Mount,
+    NamespaceMode, Network, NewPrivileges, PrivilegeMode, Propagation, Recursion, Seccomp, StdioMode,
+    is_apparmor_profile_loaded, task_mounts,
 };
 use nomadd_supervisor::{Limits, ProcessSpec, Rlimit, signals};
 use nomadd_taskconfig::docker::mounts::{MountConfig, MountSource, read as read_mounts};
@@ -21,7 +21,7 @@ use super::files::{self, NameResolution};
 use super::lifecycle::{self, ImageLifecycle};
 use super::mounts::{self, MountSources};
 use super::settings::DockerConfig;
-use super::{capability, devices, remote, seccomp, user, volume};
+use super::{capability, devices, filesystem_mounts, seccomp, user, volume};
 use crate::isolation::{self, sort_outermost_first, volume_mounts};
 use crate::registry::PrepareError;
 use crate::schema::ConfigReader;
@@ -37,7 +37,7 @@ const TUN_DEVICE: &str = "/dev/net/tun";
 /// The inputs of a container's process specification.
 pub struct SpecInputs<'a> {
     pub plugin_config: &'a DockerConfig,
-    pub store: &'a Store,
+    pub store: &'a ImageStore,
     pub image_helper: &'a Path,
     pub config: &'a ConfigReader<'a>,
     pub image: &'a ImageConfig,
@@ -54,7 +54,7 @@ impl SpecInputs<'_> {
             mut env,
             user,
             task_directory,
-            alloc_directory,
+            shared_directory,
             volumes,
             network,
             image: _,
@@ -83,9 +83,9 @@ impl SpecInputs<'_> {
         }
         self.apply_privileges(&mut container, &task_directory)?;
         container.streams = match (config.is_true("tty"), config.is_true("interactive")) {
-            (true, _) => Streams::Terminal,
-            (false, true) => Streams::StdinOpen,
-            (false, false) => Streams::Logged,
+            (true, _) => StdioMode::Terminal,
+            (false, true) => StdioMode::StdinOpen,
+            (false, false) => StdioMode::Logged,
         };
         container.sysctl = self.sysctl(&container)?;
         container.devices = self.devices(&container)?;
@@ -102,18 +102,18 @@ impl SpecInputs<'_> {
             is_dynamic: false,
         };
 
-        let allocation_dir = alloc_directory.parent().unwrap_or(&alloc_directory);
-        let mut all_mounts = task_mounts(allocation_dir, &task_directory, &alloc_directory);
+        let allocation_dir = shared_directory.parent().unwrap_or(&shared_directory);
+        let mut all_mounts = task_mounts(allocation_dir, &task_directory, &shared_directory);
         let container_directory = self.rootfs.parent().unwrap_or(self.rootfs);
         let name_resolution = NameResolution::read(config, files::host_gateway(&network.files, host_network))?
             .with_default_servers(&self.plugin_config.dns_servers);
         let address = (!host_network).then_some(network.address.as_str());
         let files = name_resolution.write(container_directory, &network.files, &hostname, address);
-        let files = files.map_err(|error| self.host_error("write /etc/hosts for", &error))?;
+        let files = files.map_err(|error| self.local_io_error("write /etc/hosts for", &error))?;
         let sources = MountSources {
             allocation_dir,
             task_directory: &task_directory,
-            shared_directory: &alloc_directory,
+            shared_directory: &shared_directory,
             volumes_enabled: self.plugin_config.volumes_enabled,
         };
         let mut requested_mounts = Vec::new();
@@ -141,7 +141,9 @@ impl SpecInputs<'_> {
         self.apply_logging(&mut log)?;
         self.write_labels(container_directory, &labels)?;
         let lifecycle = self.lifecycle(kill_signal_origin, default_env)?;
-        lifecycle.write(container_directory).map_err(|error| self.host_error("save the health check of", &error))?;
+        lifecycle
+            .write(container_directory)
+            .map_err(|error| self.local_io_error("save the health check of", &error))?;
         Ok(ProcessSpec {
             id,
             labels,
@@ -166,12 +168,12 @@ impl SpecInputs<'_> {
     }
 
     /// Collects the image settings that apply while the container runs.
-    fn lifecycle(&self, signal_source: KillSignalOrigin, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
+    fn lifecycle(&self, signal_origin: KillSignalOrigin, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
         let (config, image) = (self.config, self.image);
         let image_signal = Some(image.stop_signal.as_str())
-            .filter(|name| !name.is_empty() && signal_source == KillSignalOrigin::Driver);
+            .filter(|name| !name.is_empty() && signal_origin == KillSignalOrigin::Driver);
         let parse_signal = |name: &str| {
-            signals::number(name).ok_or_else(|| PrepareError::Image {
+            signals::parse_signal(name).ok_or_else(|| PrepareError::Image {
                 operation: "use",
                 image: config.string("image"),
                 reason: format!("its STOPSIGNAL {name:?} is not a valid signal; set the task's kill_signal"),
@@ -395,7 +397,7 @@ impl SpecInputs<'_> {
 
     /// Returns the task's AppArmor profile, or else the one that nomadd's packages install, if the host has loaded it.
     fn apparmor(&self) -> Result<Option<String>, PrepareError> {
-        match options::apparmor(self.config) {
+        match options::apparmor_profile(self.config) {
             Some(name) if name == "unconfined" => Ok(None),
             Some(name) if is_apparmor_profile_loaded(&name) => Ok(Some(name)),
             Some(name) => {
@@ -413,29 +415,29 @@ impl SpecInputs<'_> {
     }
 
     fn devices(&self, container: &ContainerSpec) -> Result<Vec<Device>, PrepareError> {
-        let device = |(host, target): (String, String)| Device { host: host.into(), target: target.into() };
+        let device = |(host, target): (String, String)| Device { host_path: host.into(), target: target.into() };
         let mut devices: Vec<_> = options::devices(self.config)?.into_iter().map(device).collect();
         let manages_own_network =
             container.capabilities.contains("CAP_NET_ADMIN") && container.namespaces.network != Network::Host;
         let has_tun = devices.iter().any(|device| Path::new(TUN_DEVICE).starts_with(&device.target));
         if manages_own_network && !has_tun && Path::new(TUN_DEVICE).exists() {
-            devices.push(Device { host: TUN_DEVICE.into(), target: TUN_DEVICE.into() });
+            devices.push(Device { host_path: TUN_DEVICE.into(), target: TUN_DEVICE.into() });
         }
         for device in &mut devices {
             // Resolve links now, so that the program that creates the container opens the device that was checked.
             // Tasks can change links in the host's /dev/shm.
-            device.host = std::fs::canonicalize(&device.host).map_err(|_| {
-                let reason = format!("names {:?}, which this host does not have", device.host);
+            device.host_path = std::fs::canonicalize(&device.host_path).map_err(|_| {
+                let reason = format!("names {:?}, which this host does not have", device.host_path);
                 self.config.error("devices", &reason)
             })?;
         }
-        if let Some(sensitive) = devices.iter().find(|device| devices::exposes_host(&device.host))
+        if let Some(sensitive) = devices.iter().find(|device| devices::exposes_host(&device.host_path))
             && !self.plugin_config.allow_privileged
         {
             let reason = format!(
                 "names {:?}, which exposes the host's files, memory or terminals; to allow that, set \
                  allow_privileged = true in the agent's plugin \"docker\" block",
-                sensitive.host
+                sensitive.host_path
             );
             return Err(self.config.error("devices", &reason).into());
         }
@@ -460,8 +462,8 @@ impl SpecInputs<'_> {
         let reject = |reason: String| self.config.error(key, &reason);
         let copy_from = |copy_image_files: bool| copy_image_files.then_some(mount_config.container_path.as_path());
         let bind = |path: std::io::Result<PathBuf>| match path {
-            Ok(path) => Ok(Source::Bind { path, recursion: Recursion::Recursive }),
-            Err(error) => Err(self.host_error("create a volume for", &error)),
+            Ok(path) => Ok(ContainerMountSource::Bind { path, recursion: Recursion::Recursive }),
+            Err(error) => Err(self.local_io_error("create a volume for", &error)),
         };
         let source = match &mount_config.source {
             MountSource::Tmpfs(options) => mounts::tmpfs_source(*options),
@@ -486,7 +488,7 @@ impl SpecInputs<'_> {
             MountSource::Filesystem { filesystem, copy_image_files } => {
                 sources.require_volumes_enabled(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
                 let copy_from = copy_from(*copy_image_files && !mount_config.readonly);
-                let mounted = remote::mount(self.store, id, number, filesystem);
+                let mounted = filesystem_mounts::mount(self.store, id, number, filesystem);
                 bind(mounted.and_then(|path| {
                     volume::fill_if_empty(&path, self.rootfs, copy_from, self.image_helper).map(|()| path)
                 }))?
@@ -494,7 +496,7 @@ impl SpecInputs<'_> {
         };
         let mount = mounts::build_mount(mount_config, source);
         // A volume may be on a separate disk that is not mounted.
-        if let Source::Bind { path, .. } = &mount.source
+        if let ContainerMountSource::Bind { path, .. } = &mount.source
             && let Some(missing) = nomadd_runtime::mounts::missing_mount_error(path)
         {
             return Err(PrepareError::NotMounted(missing));
@@ -522,8 +524,8 @@ impl SpecInputs<'_> {
             }
             let path = container_directory.join(format!("volume.{number}"));
             let created = volume::create_anonymous(&path, self.rootfs, Some(&target), self.image_helper);
-            created.map_err(|error| self.host_error("create a VOLUME of", &error))?;
-            let source = Source::Bind { path, recursion: Recursion::NonRecursive };
+            created.map_err(|error| self.local_io_error("create a VOLUME of", &error))?;
+            let source = ContainerMountSource::Bind { path, recursion: Recursion::NonRecursive };
             let propagation = Propagation::Private;
             extra_mounts.push(Mount {
                 target,
@@ -541,8 +543,10 @@ impl SpecInputs<'_> {
         let may_raise_priority =
             self.plugin_config.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
         if !may_raise_priority && limits.iter().any(resources::raises_priority) {
-            let reason =
-                format!("{}, but the agent's allow_caps does not include CAP_SYS_NICE", resources::RAISES_PRIORITY);
+            let reason = format!(
+                "{}, but the agent's allow_caps does not include CAP_SYS_NICE",
+                resources::RAISES_PRIORITY_REASON
+            );
             return Err(self.config.error("ulimit", &reason).into());
         }
         Ok(crate::resources::rlimits(limits))
@@ -558,7 +562,7 @@ impl SpecInputs<'_> {
             limits.memory_max_bytes = Some(limits.hard_memory_limit().unwrap_or(0));
             limits.memory_bytes = Some(limits.memory_bytes.map_or(reserved, |requested| requested.min(reserved)));
         }
-        if let Some(cores) = options::cores(config)? {
+        if let Some(cores) = options::cpuset_cpus(config)? {
             if limits.cores.is_some() {
                 let reason = "cannot be combined with cores in the task's resources";
                 return Err(config.error("cpuset_cpus", reason).into());
@@ -592,7 +596,11 @@ impl SpecInputs<'_> {
     }
 
     /// Writes the labels next to the root file system for external tools. The agent never reads them.
-    fn write_labels(&self, container_directory: &Path, labels: &nomadd_supervisor::Labels) -> Result<(), PrepareError> {
+    fn write_labels(
+        &self,
+        container_directory: &Path,
+        labels: &nomadd_supervisor::TaskLabels,
+    ) -> Result<(), PrepareError> {
         let mut merged = self.image.labels.clone();
         merged.extend(self.config.map("labels"));
         let extra = [
@@ -609,10 +617,10 @@ impl SpecInputs<'_> {
         }
         let text = serde_json::to_vec(&merged).unwrap_or_default();
         let result = std::fs::write(container_directory.join("labels.json"), text);
-        result.map_err(|error| self.host_error("save the labels of", &error))
+        result.map_err(|error| self.local_io_error("save the labels of", &error))
     }
 
-    fn host_error(&self, operation: &'static str, error: &std::io::Error) -> PrepareError {
+    fn local_io_error(&self, operation: &'static str, error: &std::io::Error) -> PrepareError {
         PrepareError::Image {
             operation,
             image: self.config.string("image"),

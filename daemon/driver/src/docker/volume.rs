@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use nomadd_oci::{Store, wire};
+use nomadd_oci::{ImageStore, wire};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use serde_json::Value;
 use std::os::fd::AsRawFd as _;
@@ -17,7 +17,7 @@ use super::settings::{DOCKER_DAEMON_CONFIG, read_docker_file};
 /// Returns a named volume's directory, creating it if necessary. A new one is filled from the given path, if any, in
 /// the container's root file system, by running the `nomadd-image` helper program.
 pub fn open_named(
-    store: &Store,
+    store: &ImageStore,
     name: &str,
     rootfs: &Path,
     copy_from: Option<&Path>,
@@ -104,7 +104,8 @@ fn copy_from_image(destination: &Path, rootfs: &Path, image_path: &Path, image_h
     // starts.
     let from = fs::read_link(format!("/proc/self/fd/{}", from.as_raw_fd()))?;
     let request = serde_json::to_string(&wire::CopyRequest { layers: vec![from], to: destination.to_owned() })?;
-    let output = nomadd_oci::locate::command(image_helper).arg("copy").arg(request).stdin(Stdio::null()).output()?;
+    let output =
+        nomadd_oci::locate::helper_command(image_helper).arg("copy").arg(request).stdin(Stdio::null()).output()?;
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn tasks_that_start_together_share_a_new_volume() {
         let directory = std::env::temp_dir().join(format!("nomadd-volume-{}", std::process::id()));
-        let store = Store::open(&directory).unwrap();
+        let store = ImageStore::open(&directory).unwrap();
         let barrier = std::sync::Barrier::new(6);
         let open = || {
             barrier.wait();

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use nomadd_model::SharedStr;
 
-use crate::identity::{Identity, MAX_NAME_LENGTH};
-use crate::wire::{Announcement, BroadcastKind, MAX_TAGS_SIZE, TagsVersion, decode, tags_length};
+use crate::identity::{MAX_NAME_LENGTH, MemberIdentity};
+use crate::wire::{Announcement, AnnouncementBody, MAX_TAGS_SIZE, TagsVersion, decode, tags_size};
 
 /// The size limit of an announcement. foca would keep one that fits no packet forever.
 const MAX_BROADCAST_BYTES: usize = MAX_TAGS_SIZE + MAX_NAME_LENGTH + 100;
@@ -46,15 +46,15 @@ struct InboxState {
 
 /// The announcements received. Clones share the state.
 #[derive(Clone, Debug)]
-pub struct Inbox {
+pub struct AnnouncementInbox {
     state: Arc<Mutex<InboxState>>,
     max_entries: usize,
 }
 
-impl Inbox {
+impl AnnouncementInbox {
     /// Remembers the versions of at most `max_names` names.
-    pub fn new(max: usize) -> Self {
-        Self { state: Arc::default(), max_entries: max.saturating_mul(3) }
+    pub fn new(max_names: usize) -> Self {
+        Self { state: Arc::default(), max_entries: max_names.saturating_mul(3) }
     }
     /// Takes the new announcements.
     pub fn take(&self) -> Vec<Announcement> {
@@ -67,24 +67,28 @@ impl Inbox {
     }
 }
 
-impl foca::BroadcastHandler<Identity> for Inbox {
+impl foca::BroadcastHandler<MemberIdentity> for AnnouncementInbox {
     type Key = BroadcastKey;
     type Error = Infallible;
 
-    fn receive_item(&mut self, data: &[u8], _sender: Option<&Identity>) -> Result<Option<BroadcastKey>, Infallible> {
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        _sender: Option<&MemberIdentity>,
+    ) -> Result<Option<BroadcastKey>, Infallible> {
         // Announcements from a newer release are dropped without an error.
         let Some(announcement) = decode::<Announcement>(data) else { return Ok(None) };
         if announcement.name.is_empty() || announcement.name.len() > MAX_NAME_LENGTH || data.len() > MAX_BROADCAST_BYTES
         {
             return Ok(None);
         }
-        let (kind, version) = match &announcement.kind {
-            BroadcastKind::Tags { version, tags } if tags_length(tags) <= MAX_TAGS_SIZE => {
+        let (kind, version) = match &announcement.body {
+            AnnouncementBody::Tags { version, tags } if tags_size(tags) <= MAX_TAGS_SIZE => {
                 (AnnouncementKind::Tags, *version)
             }
-            BroadcastKind::Tags { .. } => return Ok(None),
-            BroadcastKind::Leaving {} => (AnnouncementKind::Leaving, (announcement.generation, 0)),
-            BroadcastKind::ForceLeave { prune } => {
+            AnnouncementBody::Tags { .. } => return Ok(None),
+            AnnouncementBody::Leaving {} => (AnnouncementKind::Leaving, (announcement.generation, 0)),
+            AnnouncementBody::ForceLeave { prune } => {
                 (AnnouncementKind::ForceLeave, (announcement.generation, u64::from(*prune)))
             }
         };
@@ -110,13 +114,13 @@ mod tests {
     use crate::wire::encode;
 
     fn encode_tags(name: &str, version: TagsVersion) -> Vec<u8> {
-        let kind = BroadcastKind::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
-        encode(&Announcement { name: name.into(), generation: version.0, kind }).unwrap()
+        let body = AnnouncementBody::Tags { version, tags: BTreeMap::from([("role".into(), "server".into())]) };
+        encode(&Announcement { name: name.into(), generation: version.0, body }).unwrap()
     }
 
     #[test]
     fn only_newer_versions_are_queued() {
-        let mut inbox = Inbox::new(2);
+        let mut inbox = AnnouncementInbox::new(2);
         assert!(inbox.receive_item(&encode_tags("a", (1, 1)), None).unwrap().is_some());
         assert!(inbox.receive_item(&encode_tags("a", (1, 1)), None).unwrap().is_none());
         assert!(inbox.receive_item(&encode_tags("a", (1, 2)), None).unwrap().is_some());
@@ -129,14 +133,14 @@ mod tests {
 
     #[test]
     fn oversized_broadcast_is_dropped() {
-        let mut inbox = Inbox::new(10);
+        let mut inbox = AnnouncementInbox::new(10);
         let mut oversized = encode_tags("a", (1, 1));
         oversized.resize(MAX_BROADCAST_BYTES + 1, 0);
         assert!(inbox.receive_item(&oversized, None).unwrap().is_none());
         let tags = BTreeMap::from([("k".into(), "v".repeat(MAX_TAGS_SIZE - 5).into())]);
-        let longest = BroadcastKind::Tags { version: (u64::MAX, u64::MAX), tags };
+        let longest = AnnouncementBody::Tags { version: (u64::MAX, u64::MAX), tags };
         let announcement =
-            Announcement { name: "n".repeat(MAX_NAME_LENGTH).into(), generation: u64::MAX, kind: longest };
+            Announcement { name: "n".repeat(MAX_NAME_LENGTH).into(), generation: u64::MAX, body: longest };
         assert!(
             inbox.receive_item(&encode(&announcement).unwrap(), None).unwrap().is_some(),
             "the largest valid announcement is accepted"
@@ -145,7 +149,7 @@ mod tests {
 
     #[test]
     fn forged_names_use_bounded_memory() {
-        let mut inbox = Inbox::new(10);
+        let mut inbox = AnnouncementInbox::new(10);
         for count in 0..1000 {
             let _ = inbox.receive_item(&encode_tags(&count.to_string(), (1, 1)), None);
         }

@@ -11,27 +11,27 @@ use crate::wire::{decode, encode};
 impl Core {
     /// Sends an echo request to the member at `to`.
     pub fn send_echo(&mut self, to: SocketAddr) {
-        self.echoes.entry(to).or_insert(false);
+        self.echo_replied.entry(to).or_insert(false);
         self.send_local_address(to, ECHO_REQUEST);
     }
 
     /// Whether the member has replied.
     pub fn has_echo_reply(&self, from: SocketAddr) -> bool {
-        self.echoes.get(&from) == Some(&true)
+        self.echo_replied.get(&from) == Some(&true)
     }
 
     /// Ends the test.
     pub fn forget_echo(&mut self, from: SocketAddr) {
-        self.echoes.remove(&from);
+        self.echo_replied.remove(&from);
     }
 
     pub(super) fn handle_echo_packet(&mut self, kind: u8, data: &[u8]) {
         match (decode::<SocketAddr>(data), kind) {
-            (None, _) => self.dropped.malformed += 1,
+            (None, _) => self.dropped_packets.malformed += 1,
             (Some(from), ECHO_REQUEST) => self.send_local_address(from, ECHO_REPLY),
-            (Some(from), _) => match self.echoes.get_mut(&from) {
+            (Some(from), _) => match self.echo_replied.get_mut(&from) {
                 Some(replied) => *replied = true,
-                None => self.dropped.stale += 1,
+                None => self.dropped_packets.stale += 1,
             },
         }
     }

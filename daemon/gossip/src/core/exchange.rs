@@ -14,9 +14,9 @@ use rand::RngExt as _;
 use super::table::{BUCKETS, MemberRecord, bucket};
 use super::timers::TimerKind;
 use super::{Action, Core, LeaveState, Now};
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::member::Status;
-use crate::wire::{Entry, Request, Response, State};
+use crate::wire::{MemberEntry, MemberState, Request, Response};
 
 /// The purpose of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,25 +59,25 @@ impl Core {
             return Response::Rejected { reason: "this agent has left the pool".into() };
         }
         if !from.is_valid() {
-            self.dropped.malformed += 1;
+            self.dropped_packets.malformed += 1;
             return Response::Rejected { reason: "invalid name, address or generation".into() };
         }
         if from == self.identity {
             return Response::Entries { entries: vec![self.local_entry()] };
         }
         if from.address == self.identity.address {
-            self.dropped.conflict += 1;
+            self.dropped_packets.conflict += 1;
             let reason = format!("both agents advertise {}: set `advertise.serf` of one of them", from.address);
             return Response::Rejected { reason };
         }
         if let Some(holder) = self.conflicting_name_holder(&from, &request) {
-            self.dropped.conflict += 1;
+            self.dropped_packets.conflict += 1;
             self.record_conflict(&from.name, holder, from.address);
             return Response::Conflict { name: from.name.clone(), holder, claimant: from.address };
         }
-        if self.table.len() >= self.timing.max_members && self.table.get(&from.name).is_none() {
-            self.dropped.overload += 1;
-            return Response::Rejected { reason: format!("the pool has {} members already", self.table.len()) };
+        if self.member_table.len() >= self.timing.max_members && self.member_table.get(&from.name).is_none() {
+            self.dropped_packets.overload += 1;
+            return Response::Rejected { reason: format!("the pool has {} members already", self.member_table.len()) };
         }
         match request {
             Request::Join { entries, .. } => {
@@ -85,7 +85,7 @@ impl Core {
                 Response::Entries { entries: self.entries(|_| true) }
             }
             Request::Digest { buckets, .. } => {
-                let local = self.table.digest();
+                let local = self.member_table.digest();
                 let differing: Vec<u16> = if buckets.len() == BUCKETS {
                     (0..)
                         .zip(local.iter().zip(&buckets))
@@ -108,9 +108,9 @@ impl Core {
 
     /// A joining member never displaces one of the same name that is alive or leaving. In other exchanges the older
     /// member wins.
-    fn conflicting_name_holder(&self, from: &Identity, request: &Request) -> Option<SocketAddr> {
-        let record = self.table.get(&from.name)?;
-        let is_taken = record.identity.address != from.address && record.status.is_present();
+    fn conflicting_name_holder(&self, from: &MemberIdentity, request: &Request) -> Option<SocketAddr> {
+        let record = self.member_table.get(&from.name)?;
+        let is_taken = record.identity.address != from.address && record.status.is_alive_or_leaving();
         match request {
             Request::Join { .. } => is_taken.then_some(record.identity.address),
             _ => self.prior_name_holder(from),
@@ -163,9 +163,9 @@ impl Core {
     }
 
     pub(super) fn start_sync(&mut self, now: Now) {
-        let present = self.live_peers();
-        if !present.is_empty() {
-            let to = present[self.rng.random_range(0..present.len())].address;
+        let peers = self.live_peers();
+        if !peers.is_empty() {
+            let to = peers[self.rng.random_range(0..peers.len())].address;
             self.actions.push(Action::Exchange { to, reason: ExchangeReason::Sync, request: self.digest_request() });
         }
         let delay = self.jittered(self.timing.sync_interval);
@@ -174,7 +174,7 @@ impl Core {
 
     pub(super) fn start_reconnect(&mut self, now: Now) {
         let failed: Vec<_> = self
-            .table
+            .member_table
             .records()
             .filter(|record| record.status == Status::Failed)
             .map(|record| record.identity.address)
@@ -192,13 +192,13 @@ impl Core {
     }
 
     /// Contacts a suspect over TCP, so that it can refute the suspicion even if UDP is lost or filtered.
-    pub(super) fn confirm_suspicion(&mut self, suspect: Identity, incarnation: u16) {
+    pub(super) fn confirm_suspicion(&mut self, suspect: MemberIdentity, incarnation: u16) {
         let to = suspect.address;
-        let Some(record) = self.table.get(&suspect.name) else { return };
-        let entry = Entry {
+        let Some(record) = self.member_table.get(&suspect.name) else { return };
+        let entry = MemberEntry {
             identity: suspect,
             incarnation,
-            state: State::Suspect,
+            state: MemberState::Suspect,
             state_since: record.status_since.0,
             tags_version: record.tags_version,
             tags: BTreeMap::new(),
@@ -208,26 +208,28 @@ impl Core {
     }
 
     fn digest_request(&self) -> Request {
-        Request::Digest { sender: self.identity.clone(), buckets: self.table.digest() }
+        Request::Digest { sender: self.identity.clone(), buckets: self.member_table.digest() }
     }
 
     /// The other members that are alive or leaving.
-    pub fn live_peers(&self) -> Vec<Identity> {
+    pub fn live_peers(&self) -> Vec<MemberIdentity> {
         let local_name = &self.identity.name;
-        let others =
-            self.table.records().filter(|record| record.status.is_present() && record.identity.name != *local_name);
+        let others = self
+            .member_table
+            .records()
+            .filter(|record| record.status.is_alive_or_leaving() && record.identity.name != *local_name);
         others.map(|record| record.identity.clone()).collect()
     }
 
-    pub(super) fn local_entry(&self) -> Entry {
-        let local_record = self.table.get(&self.identity.name);
-        Entry {
+    pub(super) fn local_entry(&self) -> MemberEntry {
+        let local_record = self.member_table.get(&self.identity.name);
+        MemberEntry {
             identity: self.identity.clone(),
             incarnation: self.codec.incarnation(),
             state: match self.leave_state {
-                LeaveState::Running => State::Alive,
-                LeaveState::Leaving => State::Leaving,
-                LeaveState::Left => State::Left,
+                LeaveState::Running => MemberState::Alive,
+                LeaveState::Leaving => MemberState::Leaving,
+                LeaveState::Left => MemberState::Left,
             },
             state_since: local_record.map_or(0, |local_record| local_record.status_since.0),
             tags_version: local_record.map_or((self.identity.generation, 0), |local_record| local_record.tags_version),
@@ -235,39 +237,41 @@ impl Core {
         }
     }
 
-    fn entries(&self, is_included: impl Fn(&str) -> bool) -> Vec<Entry> {
+    fn entries(&self, is_included: impl Fn(&str) -> bool) -> Vec<MemberEntry> {
         // One pass over foca's list instead of a search for each name.
-        let states: BTreeMap<&Identity, (u16, FocaState)> =
+        let states: BTreeMap<&MemberIdentity, (u16, FocaState)> =
             self.foca.iter_membership_state().map(|m| (m.id(), (m.incarnation(), m.state()))).collect();
         let entry = |record: &MemberRecord| {
             if record.identity.name == self.identity.name {
                 return self.local_entry();
             }
             let (incarnation, state) = states.get(&record.identity).copied().unwrap_or((0, FocaState::Down));
-            Entry {
+            MemberEntry {
                 identity: record.identity.clone(),
                 incarnation,
                 state: match (record.status, state) {
-                    (Status::Alive, FocaState::Suspect) => State::Suspect,
-                    (Status::Alive, _) => State::Alive,
-                    (Status::Leaving, _) => State::Leaving,
-                    (Status::Left, _) => State::Left,
-                    (Status::Failed, _) => State::Failed,
+                    (Status::Alive, FocaState::Suspect) => MemberState::Suspect,
+                    (Status::Alive, _) => MemberState::Alive,
+                    (Status::Leaving, _) => MemberState::Leaving,
+                    (Status::Left, _) => MemberState::Left,
+                    (Status::Failed, _) => MemberState::Failed,
                 },
                 state_since: record.status_since.0,
                 tags_version: record.tags_version,
                 tags: record.tags.clone(),
             }
         };
-        let listed = self.table.records().filter(|record| is_included(&record.identity.name)).map(entry);
+        let listed = self.member_table.records().filter(|record| is_included(&record.identity.name)).map(entry);
         let pruned =
-            self.table.tombstones().filter(|tombstone| is_included(&tombstone.identity.name)).map(|tombstone| Entry {
-                identity: tombstone.identity.clone(),
-                incarnation: 0,
-                state: State::Pruned,
-                state_since: tombstone.pruned_at.0,
-                tags_version: (0, 0),
-                tags: BTreeMap::new(),
+            self.member_table.tombstones().filter(|tombstone| is_included(&tombstone.identity.name)).map(|tombstone| {
+                MemberEntry {
+                    identity: tombstone.identity.clone(),
+                    incarnation: 0,
+                    state: MemberState::Pruned,
+                    state_since: tombstone.pruned_at.0,
+                    tags_version: (0, 0),
+                    tags: BTreeMap::new(),
+                }
             });
         listed.chain(pruned).collect()
     }

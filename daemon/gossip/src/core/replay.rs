@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 
 /// How far out of order a packet may arrive.
 const WINDOW_SIZE: u64 = 128;
@@ -15,8 +15,8 @@ const WINDOW_SIZE: u64 = 128;
 #[derive(Debug)]
 struct Window {
     generation: u64,
-    highest: u64,
-    seen: u128,
+    highest_sequence: u64,
+    seen_bitmap: u128,
 }
 
 /// Why a packet is dropped.
@@ -42,12 +42,12 @@ impl ReplayFilter {
     }
 
     /// Records a packet, or rejects it as a replay.
-    pub fn check(&mut self, sender: &Identity, sequence: u64) -> Result<(), ReplayError> {
+    pub fn check(&mut self, sender: &MemberIdentity, sequence: u64) -> Result<(), ReplayError> {
         if self.windows.len() >= self.max_senders && !self.windows.contains_key(&sender.address) {
             // Only a flood of forged senders gets here, which is possible only without encryption.
             self.windows.clear();
         }
-        let fresh = Window { generation: sender.generation, highest: sequence, seen: 1 };
+        let fresh = Window { generation: sender.generation, highest_sequence: sequence, seen_bitmap: 1 };
         let Some(window) = self.windows.get_mut(&sender.address) else {
             self.windows.insert(sender.address, fresh);
             return Ok(());
@@ -59,17 +59,17 @@ impl ReplayFilter {
         if sender.generation < window.generation {
             return Err(ReplayError::Stale);
         }
-        if sequence > window.highest {
-            let shift = sequence - window.highest;
-            window.seen = if shift >= WINDOW_SIZE { 1 } else { (window.seen << shift) | 1 };
-            window.highest = sequence;
+        if sequence > window.highest_sequence {
+            let shift = sequence - window.highest_sequence;
+            window.seen_bitmap = if shift >= WINDOW_SIZE { 1 } else { (window.seen_bitmap << shift) | 1 };
+            window.highest_sequence = sequence;
             return Ok(());
         }
-        let behind = window.highest - sequence;
-        if behind >= WINDOW_SIZE || window.seen & (1 << behind) != 0 {
+        let behind = window.highest_sequence - sequence;
+        if behind >= WINDOW_SIZE || window.seen_bitmap & (1 << behind) != 0 {
             return Err(ReplayError::Replayed);
         }
-        window.seen |= 1 << behind;
+        window.seen_bitmap |= 1 << behind;
         Ok(())
     }
 }
@@ -78,8 +78,8 @@ impl ReplayFilter {
 mod tests {
     use super::*;
 
-    fn sender(generation: u64) -> Identity {
-        Identity { name: "a".into(), address: "127.0.0.1:1".parse().unwrap(), generation }
+    fn sender(generation: u64) -> MemberIdentity {
+        MemberIdentity { name: "a".into(), address: "127.0.0.1:1".parse().unwrap(), generation }
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
         let mut replay = ReplayFilter::new(10);
         for port in 1..1000 {
             let address = SocketAddr::from(([127, 0, 0, 1], port));
-            let _ = replay.check(&Identity { address, ..sender(1) }, 1);
+            let _ = replay.check(&MemberIdentity { address, ..sender(1) }, 1);
         }
         assert!(replay.windows.len() <= 10);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nomadd_model::{SharedStr, Time};
 
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::member::{Member, Prune, Status};
 use crate::wire::TagsVersion;
 
@@ -21,7 +21,7 @@ const MAX_TOMBSTONES: usize = 1000;
 /// What is known about a name.
 #[derive(Clone, Debug)]
 pub struct MemberRecord {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub status: Status,
     pub status_since: Time,
     pub tags_version: TagsVersion,
@@ -33,7 +33,7 @@ pub struct MemberRecord {
 /// A pruned member, remembered so that other lists do not reintroduce it.
 #[derive(Clone, Debug)]
 pub struct Tombstone {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub pruned_at: Time,
 }
 
@@ -89,7 +89,7 @@ impl MemberTable {
         }
     }
     /// Removes a member and leaves a tombstone.
-    pub fn prune(&mut self, identity: Identity, pruned_at: Time) {
+    pub fn prune(&mut self, identity: MemberIdentity, pruned_at: Time) {
         self.revision += 1;
         self.records.remove(&identity.name);
         self.tombstones.insert(identity.name.clone(), Tombstone { identity, pruned_at });
@@ -100,7 +100,7 @@ impl MemberTable {
     /// Forgets the members that went down or were pruned at or before the cutoff.
     pub fn reap(&mut self, cutoff: Time) {
         let before = self.records.len();
-        self.records.retain(|_, record| record.status.is_present() || record.status_since > cutoff);
+        self.records.retain(|_, record| record.status.is_alive_or_leaving() || record.status_since > cutoff);
         if self.records.len() != before {
             self.revision += 1;
         }
@@ -124,7 +124,7 @@ impl MemberTable {
             tags: record.tags.clone(),
             status: record.status,
             generation: record.identity.generation,
-            force_leave_pending: record.force_leave.is_some() && record.status.is_present(),
+            force_leave_pending: record.force_leave.is_some() && record.status.is_alive_or_leaving(),
         };
         self.records.values().map(to_member).collect()
     }
@@ -132,7 +132,7 @@ impl MemberTable {
     /// One hash per bucket. Equal lists have equal hashes, regardless of order.
     pub fn digest(&self) -> Vec<u64> {
         let mut sums = vec![0_u64; BUCKETS];
-        let mut add = |identity: &Identity, status: u64, version: TagsVersion| {
+        let mut add = |identity: &MemberIdentity, status: u64, version: TagsVersion| {
             let mut hash = Fnv::new();
             hash.write(identity.name.as_bytes());
             hash.write(identity.address.to_string().as_bytes());
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     fn record(name: &str, generation: u64, status: Status) -> MemberRecord {
-        let identity = Identity { name: name.into(), address: "127.0.0.1:1".parse().unwrap(), generation };
+        let identity = MemberIdentity { name: name.into(), address: "127.0.0.1:1".parse().unwrap(), generation };
         MemberRecord {
             identity,
             status,

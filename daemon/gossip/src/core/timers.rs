@@ -4,13 +4,13 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 
 /// The kind of a timer.
 #[derive(Debug)]
 pub enum TimerKind {
     /// A foca timer.
-    Foca(foca::Timer<Identity>),
+    Foca(foca::Timer<MemberIdentity>),
     /// Compare member lists with another member.
     Sync,
     /// Dial a failed member.
@@ -89,7 +89,7 @@ mod tests {
         let second = Duration::from_secs(1);
         timers.push(3 * second, TimerKind::Housekeeping);
         timers.push(second, TimerKind::Sync);
-        let member_id = Identity { name: "a".into(), address: "127.0.0.1:1".parse().unwrap(), generation: 1 };
+        let member_id = MemberIdentity { name: "a".into(), address: "127.0.0.1:1".parse().unwrap(), generation: 1 };
         let suspicion = foca::Timer::ChangeSuspectToDown { member_id, incarnation: 0, token: 0 };
         timers.push(2 * second, TimerKind::Foca(suspicion));
         assert_eq!(timers.next_deadline(), Some(second));

@@ -15,7 +15,7 @@ use crate::stream::{RejectReason, Session, StreamError};
 use crate::wire::{Request, Response, decode, encode};
 
 /// The maximum number of requests on one connection.
-pub const MAX_REQUESTS: usize = 4;
+pub const MAX_REQUESTS_PER_CONNECTION: usize = 4;
 
 /// Sends a request, passes the response to the core, and continues with the core's follow-up requests.
 pub async fn exchange(
@@ -24,10 +24,10 @@ pub async fn exchange(
     reason: ExchangeReason,
     request: Request,
 ) -> Result<ExchangeOutcome, JoinError> {
-    with_timeout(shared.timing.exchange_timeout, to, async {
+    with_timeout(shared.timing.tcp_request_timeout, to, async {
         let mut session = connect(shared, to).await?;
         let mut request = request;
-        for _ in 0..MAX_REQUESTS {
+        for _ in 0..MAX_REQUESTS_PER_CONNECTION {
             let response_bytes = send_request(shared, &mut session, to, &request).await?;
             let _guard = shared.decode_lock.lock().await;
             let response: Response = decode(&response_bytes).ok_or(JoinError::ProtocolMismatch { address: to })?;
@@ -47,7 +47,7 @@ pub async fn exchange(
 
 /// Sends one request and returns the response without involving the core.
 pub async fn request_once(shared: &PoolState, to: SocketAddr, request: &Request) -> Result<Response, JoinError> {
-    with_timeout(shared.timing.exchange_timeout, to, async {
+    with_timeout(shared.timing.tcp_request_timeout, to, async {
         let response_bytes = send_request(shared, &mut connect(shared, to).await?, to, request).await?;
         decode(&response_bytes).ok_or(JoinError::ProtocolMismatch { address: to })
     })

@@ -49,10 +49,10 @@ impl EventLoop {
         let mut persister = PeerPersister { revision: 0, deadline: None };
         let mut completion: Option<Completion> = None;
         loop {
-            let revision = self.core.table().revision();
+            let revision = self.core.member_table().revision();
             let mut wake_at = self.core.next_deadline().map_or_else(far_future, |at| self.started_at + at);
             if revision != published_revision {
-                if self.core.table().len() <= MAX_SMALL_POOL_SIZE || published_at.elapsed() >= PUBLISH_INTERVAL {
+                if self.core.member_table().len() <= MAX_SMALL_POOL_SIZE || published_at.elapsed() >= PUBLISH_INTERVAL {
                     (published_revision, published_at) = (revision, Instant::now());
                     self.publish(revision);
                 } else {
@@ -74,14 +74,17 @@ impl EventLoop {
                 },
                 () = sleep_until(wake_at) => {
                     // After a stall, handle the packets that arrived before the overdue timers.
-                    self.drain(&mut buffer);
+                    self.handle_queued_datagrams(&mut buffer);
                     let now = self.now();
                     self.core.tick(now);
                 }
             }
             self.perform_actions(&exchange_permits);
-            *self.shared.core_stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner) =
-                (self.core.dropped_packets(), self.core.suspicions(), self.core.conflict().map(str::to_owned));
+            *self.shared.core_stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = (
+                self.core.dropped_packets(),
+                self.core.suspicion_count(),
+                self.core.name_conflict().map(str::to_owned),
+            );
         }
     }
 
@@ -93,13 +96,13 @@ impl EventLoop {
         match received {
             Ok((length, _)) => {
                 self.handle_datagram(buffer.get(..length).unwrap_or_default());
-                self.drain(buffer);
+                self.handle_queued_datagrams(buffer);
             }
             Err(error) => tracing::debug!(%error, "cannot receive a gossip packet"),
         }
     }
 
-    fn drain(&mut self, buffer: &mut [u8]) {
+    fn handle_queued_datagrams(&mut self, buffer: &mut [u8]) {
         for _ in 0..MAX_DATAGRAM_BATCH {
             let Ok((length, _)) = self.socket.try_recv_from(buffer) else { return };
             self.handle_datagram(buffer.get(..length).unwrap_or_default());
@@ -172,14 +175,14 @@ impl EventLoop {
     }
 
     fn publish(&self, revision: u64) {
-        let members = self.core.table().members();
+        let members = self.core.member_table().members();
         let mut counts = BTreeMap::<Status, usize>::new();
         for member in &members {
             *counts.entry(member.status).or_default() += 1;
         }
         let name = &self.core.identity().name;
-        let local = members.iter().position(|member| member.name == *name).unwrap_or_default();
-        self.shared.view.store(Arc::new(MemberView { members, counts, local }));
+        let own_index = members.iter().position(|member| member.name == *name).unwrap_or_default();
+        self.shared.view.store(Arc::new(MemberView { members, counts, own_index }));
         self.shared.changes.send_replace(revision);
     }
 }

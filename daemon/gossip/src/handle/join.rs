@@ -21,10 +21,10 @@ const MAX_ADDRESSES: usize = 16;
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Resolves and joins each target, a host name or an IP address with an optional port.
-pub async fn join(shared: &Arc<PoolState>, targets: &[String]) -> JoinReport {
+pub async fn join(pool_state: &Arc<PoolState>, targets: &[String]) -> JoinReport {
     let mut report = JoinReport::default();
     for target in targets {
-        let addresses = match resolve(target, shared.advertise.port()).await {
+        let addresses = match resolve(target, pool_state.advertise.port()).await {
             Ok(addresses) => addresses,
             Err(error) => {
                 report.errors.push((target.clone(), error));
@@ -33,7 +33,7 @@ pub async fn join(shared: &Arc<PoolState>, targets: &[String]) -> JoinReport {
         };
         let (mut joined, mut last_error) = (0, None);
         for address in addresses {
-            match join_address(shared, address).await {
+            match join_address(pool_state, address).await {
                 Ok(count) => {
                     joined += count;
                     report.includes_local |= count == 0;
@@ -51,32 +51,32 @@ pub async fn join(shared: &Arc<PoolState>, targets: &[String]) -> JoinReport {
 }
 
 /// Joins one address. Returns 1 if a member responded, and 0 if the address is this agent.
-async fn join_address(shared: &Arc<PoolState>, address: SocketAddr) -> Result<usize, JoinError> {
-    if address == shared.advertise {
+async fn join_address(pool_state: &Arc<PoolState>, address: SocketAddr) -> Result<usize, JoinError> {
+    if address == pool_state.advertise {
         return Ok(0);
     }
     let (has_left, request) =
-        shared.with_core(|core, _| (core.has_left(), core.join_request())).await.ok_or(JoinError::Stopped)?;
+        pool_state.with_core(|core, _| (core.has_left(), core.join_request())).await.ok_or(JoinError::Stopped)?;
     if has_left {
         return Err(JoinError::Stopped);
     }
-    match dial::exchange(shared, address, ExchangeReason::Join, request).await? {
+    match dial::exchange(pool_state, address, ExchangeReason::Join, request).await? {
         ExchangeOutcome::Done | ExchangeOutcome::FollowUp(_) => Ok(1),
         ExchangeOutcome::PeerIsSelf => Ok(0),
         ExchangeOutcome::Conflict { holder } => {
-            Err(JoinError::Conflict { name: shared.name.clone(), holder, local_address: shared.advertise })
+            Err(JoinError::Conflict { name: pool_state.name.clone(), holder, local_address: pool_state.advertise })
         }
         ExchangeOutcome::Rejected(reason) => Err(JoinError::Rejected { address, reason }),
     }
 }
 
 /// Retries the peers of the previous run until this member is in a pool.
-pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
+pub async fn rejoin(pool_state: Arc<PoolState>, peers: Vec<SocketAddr>) {
     let mut backoff =
-        nomadd_runtime::Backoff::new(Duration::from_secs(1), MAX_BACKOFF).with_jitter(&shared.runtime.random, 0.25);
+        nomadd_runtime::Backoff::new(Duration::from_secs(1), MAX_BACKOFF).with_jitter(&pool_state.runtime.random, 0.25);
     loop {
         for peer in &peers {
-            match join_address(&shared, *peer).await {
+            match join_address(&pool_state, *peer).await {
                 Ok(count) if count > 0 => {
                     tracing::info!(%peer, "rejoined the previous gossip pool");
                     return;
@@ -90,7 +90,7 @@ pub async fn rejoin(shared: Arc<PoolState>, peers: Vec<SocketAddr>) {
             }
         }
         backoff.sleep().await;
-        if shared.with_core(|core, _| !core.live_peers().is_empty()).await != Some(false) {
+        if pool_state.with_core(|core, _| !core.live_peers().is_empty()).await != Some(false) {
             return;
         }
     }

@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 
 use super::{PoolState, dial};
 use crate::error::{JoinError, KeyringError};
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::key::GossipKey;
 use crate::keyring::Keyring;
 use crate::member::KeyringReport;
@@ -36,7 +36,7 @@ pub async fn run_on_all_members(
             }
         }
     }
-    let mut report = KeyringReport { nodes: peers.len() + 1, ..KeyringReport::default() };
+    let mut report = KeyringReport { member_count: peers.len() + 1, ..KeyringReport::default() };
     // This member switches last, so that members that have not switched yet can decrypt all its requests.
     let apply_locally_last = matches!(operation, KeyOperation::Use { .. });
     if !apply_locally_last {
@@ -59,10 +59,10 @@ pub async fn run_on_all_members(
 /// Sends an operation to other members and collects their responses.
 async fn send_to_members(
     shared: &Arc<PoolState>,
-    sender: &Identity,
-    peers: Vec<Identity>,
+    sender: &MemberIdentity,
+    peers: Vec<MemberIdentity>,
     operation: &KeyOperation,
-) -> Vec<(Identity, Result<Response, JoinError>)> {
+) -> Vec<(MemberIdentity, Result<Response, JoinError>)> {
     futures_util::stream::iter(peers)
         .map(|peer| {
             let request = Request::Keyring { sender: sender.clone(), operation: operation.clone() };
@@ -94,7 +94,7 @@ fn missing_key_reason(key: &GossipKey, result: Result<Response, JoinError>) -> O
 
 /// Handles a keyring request from another member. The host pool, which all agents join, rejects it: the servers manage
 /// that pool's keys.
-pub async fn handle_request(shared: &Arc<PoolState>, sender: &Identity, operation: KeyOperation) -> Response {
+pub async fn handle_request(shared: &Arc<PoolState>, sender: &MemberIdentity, operation: KeyOperation) -> Response {
     let Some(keyring) = shared.keyring.clone() else {
         return Response::Keyring { keys: Vec::new(), error: Some(KeyringError::NoKeyring.to_string()) };
     };
@@ -162,16 +162,16 @@ async fn apply(shared: &Arc<PoolState>, keyring: Keyring, operation: KeyOperatio
         .unwrap_or_else(|error| Response::Rejected { reason: error.to_string() })
 }
 
-fn add_to_report(report: &mut KeyringReport, member: &Identity, response: Response) {
+fn add_to_report(report: &mut KeyringReport, member: &MemberIdentity, response: Response) {
     match response {
         Response::Keyring { keys, error } => {
-            report.responses += 1;
+            report.response_count += 1;
             if let Some(error) = error {
                 report.errors.insert(member.name.clone(), error);
             }
             for (index, key) in keys.iter().filter_map(|key| GossipKey::from_base64(&key.0).ok()).enumerate() {
                 if index == 0 {
-                    *report.primary.entry(key.clone()).or_default() += 1;
+                    *report.primary_keys.entry(key.clone()).or_default() += 1;
                 }
                 *report.keys.entry(key).or_default() += 1;
             }

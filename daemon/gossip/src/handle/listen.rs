@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::dial::MAX_REQUESTS;
+use super::dial::MAX_REQUESTS_PER_CONNECTION;
 use super::{PoolState, keys};
 use crate::hosts::{LOCATE_MAGIC, respond_to_locate};
 use crate::seal::DecryptError;
@@ -38,7 +38,7 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
         let pool_state = Arc::clone(&shared);
         shared.spawn(async move {
             let _permit = permit;
-            let connection_timeout = pool_state.timing.exchange_timeout * 2;
+            let connection_timeout = pool_state.timing.tcp_request_timeout * 2;
             match timeout(connection_timeout, serve_connection(&pool_state, stream)).await {
                 Ok(Err(StreamError::Decrypt(decrypt_error))) => {
                     pool_state.counters.record_decrypt_error(decrypt_error);
@@ -57,37 +57,37 @@ pub async fn serve(shared: Arc<PoolState>, listener: TcpListener) {
     }
 }
 
-async fn serve_connection(shared: &Arc<PoolState>, stream: TcpStream) -> Result<(), StreamError> {
+async fn serve_connection(pool_state: &Arc<PoolState>, stream: TcpStream) -> Result<(), StreamError> {
     let _ = stream.set_nodelay(true);
-    let locate_response = shared.locate_response.load_full();
+    let locate_response = pool_state.locate_response.load_full();
     if !locate_response.is_empty() {
         let mut first_byte = [0];
-        let Ok(peeked) = timeout(shared.timing.exchange_timeout / 2, stream.peek(&mut first_byte)).await else {
+        let Ok(peeked) = timeout(pool_state.timing.tcp_request_timeout / 2, stream.peek(&mut first_byte)).await else {
             return Ok(());
         };
         if peeked? == 1 && first_byte == [LOCATE_MAGIC] {
             return Ok(respond_to_locate(stream, &locate_response).await?);
         }
     }
-    let handshake = Session::accept(stream, shared.keyring.clone());
+    let handshake = Session::accept(stream, pool_state.keyring.clone());
     // An idle peer must not hold a connection slot.
-    let Ok(session) = timeout(shared.timing.exchange_timeout / 2, handshake).await else { return Ok(()) };
+    let Ok(session) = timeout(pool_state.timing.tcp_request_timeout / 2, handshake).await else { return Ok(()) };
     let mut session = session?;
-    for _ in 0..MAX_REQUESTS {
-        let bytes = match session.receive(shared.timing.max_message_bytes()).await {
+    for _ in 0..MAX_REQUESTS_PER_CONNECTION {
+        let bytes = match session.receive(pool_state.timing.max_message_bytes()).await {
             Ok(bytes) => bytes,
             Err(StreamError::Io(_)) => return Ok(()),
             Err(error) => return Err(error),
         };
-        let guard = shared.decode_lock.lock().await;
+        let guard = pool_state.decode_lock.lock().await;
         let response = match decode::<Request>(&bytes) {
-            Some(Request::Keyring { sender, operation }) => keys::handle_request(shared, &sender, operation).await,
-            Some(request) => match shared.with_core(move |core, now| core.handle_request(now, request)).await {
+            Some(Request::Keyring { sender, operation }) => keys::handle_request(pool_state, &sender, operation).await,
+            Some(request) => match pool_state.with_core(move |core, now| core.handle_request(now, request)).await {
                 Some(response) => response,
                 None => return Ok(()),
             },
             None => {
-                shared.counters.record_malformed();
+                pool_state.counters.record_malformed();
                 Response::Rejected { reason: "unknown request: do the two agents run different releases?".into() }
             }
         };

@@ -115,7 +115,7 @@ pub struct WitnessRequest {
 
 /// One witness's probe result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Observation {
+pub struct WitnessObservation {
     /// The witness.
     pub witness: NodeId,
     /// The result of its probe.

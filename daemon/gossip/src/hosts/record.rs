@@ -34,18 +34,18 @@ impl ServerRecord {
     ) -> Option<Self> {
         let (region, member, rpc) = (region.to_owned(), member.to_owned(), rpc.to_owned());
         let unsigned = Self { region, member, gossip, rpc, signature: String::new() };
-        Some(Self { signature: STANDARD_NO_PAD.encode(sign(&unsigned.message())?), ..unsigned })
+        Some(Self { signature: STANDARD_NO_PAD.encode(sign(&unsigned.message_to_sign())?), ..unsigned })
     }
 
     /// Whether the signature verifies with one of the keys.
     pub fn verify(&self, keys: &[Bytes]) -> bool {
         let Ok(signature) = STANDARD_NO_PAD.decode(&self.signature) else { return false };
-        let message = self.message();
+        let message = self.message_to_sign();
         keys.iter().any(|key| UnparsedPublicKey::new(&ED25519, &key.0).verify(&message, &signature).is_ok())
     }
 
     /// No field that a server signs contains a NUL byte, so two records never give the same message.
-    fn message(&self) -> Vec<u8> {
+    fn message_to_sign(&self) -> Vec<u8> {
         let Self { region, member, gossip, rpc, signature: _ } = self;
         format!("nomadd server record 1\0{region}\0{member}\0{gossip}\0{rpc}").into_bytes()
     }

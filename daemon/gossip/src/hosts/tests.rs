@@ -41,7 +41,7 @@ fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostGossipPoo
         server_id: is_server.then(|| name.to_owned()),
         node_id: (!is_server).then(|| name.to_owned()),
     };
-    HostGossipPool::new(local, sockets, advertise, Timing::for_tests(), Runtime::real(1))
+    HostGossipPool::new(local, sockets, advertise, Timing::for_tests(), Runtime::with_blocking_threads(1))
 }
 
 async fn host(name: &str) -> HostGossipPool {

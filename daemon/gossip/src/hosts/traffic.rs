@@ -14,9 +14,9 @@ use super::LocalHost;
 use crate::Timing;
 use crate::codec::Codec;
 use crate::core::{Action, Core, ExchangeReason, Now, PACKET_PREFIX_BYTES};
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::seal::ENCRYPTION_OVERHEAD;
-use crate::wire::{Entry, Request, Response, State, encode};
+use crate::wire::{MemberEntry, MemberState, Request, Response, encode};
 
 /// The IPv4 and UDP headers.
 const UDP_HEADERS: usize = 28;
@@ -66,7 +66,7 @@ pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
     (core.live_peers().len() + 1 == members as usize).then(|| bytes as f64 / MEASUREMENT_PERIOD.as_secs_f64())
 }
 
-fn entry(number: u32) -> Entry {
+fn entry(number: u32) -> MemberEntry {
     let id = NodeId((u128::from(number) + 1).to_be_bytes()).to_string();
     let host = LocalHost {
         name: format!("client-{number}"),
@@ -77,8 +77,15 @@ fn entry(number: u32) -> Entry {
         node_id: Some(id),
     };
     let address = SocketAddr::from((Ipv4Addr::from(0x0a00_0001 + number), 4649));
-    let identity = Identity { name: host.member_name(), address, generation: 1 };
-    Entry { identity, incarnation: 0, state: State::Alive, state_since: 0, tags_version: (1, 0), tags: host.tags(None) }
+    let identity = MemberIdentity { name: host.member_name(), address, generation: 1 };
+    MemberEntry {
+        identity,
+        incarnation: 0,
+        state: MemberState::Alive,
+        state_since: 0,
+        tags_version: (1, 0),
+        tags: host.tags(None),
+    }
 }
 
 /// The acknowledgement of a ping.

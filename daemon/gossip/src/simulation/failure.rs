@@ -55,10 +55,10 @@ fn no_false_failures_at_ten_percent_loss() {
         let mut sim = Simulation::with_joined_members(7, members);
         sim.loss_rate = 0.1;
         sim.run_for(Duration::from_secs(seconds * workload_multiplier()));
-        let suspicions: u64 = sim.hosts.iter().map(|host| host.core.suspicions()).sum();
+        let suspicions: u64 = sim.hosts.iter().map(|host| host.core.suspicion_count()).sum();
         println!("{members} members, {seconds} s: {} packets, {suspicions} suspicions", sim.packet_count);
         assert!(suspicions > 0, "packet loss must cause suspicions");
-        assert_eq!(sim.failures, [], "{members} members");
+        assert_eq!(sim.observed_failures, [], "{members} members");
     }
 }
 
@@ -67,7 +67,7 @@ fn members_stay_alive_over_tcp_when_udp_is_blocked() {
     let mut sim = Simulation::with_joined_members(3, 4);
     sim.drop_udp = true;
     sim.run_for(120 * SECOND);
-    assert_eq!(sim.failures, []);
+    assert_eq!(sim.observed_failures, []);
     // A real failure is still detected.
     sim.hosts[2].alive = false;
     sim.run_until(20 * SECOND, "all members detect the failure", |sim| {
@@ -85,13 +85,14 @@ fn stalled_process_does_not_declare_others_failed() {
             sim.pause(paused);
             sim.run_for(stall);
             sim.resume(paused);
-            let false_failures: Vec<_> = sim.failures.iter().filter(|(_, observer, _)| *observer == paused).collect();
+            let false_failures: Vec<_> =
+                sim.observed_failures.iter().filter(|(_, observer, _)| *observer == paused).collect();
             assert!(false_failures.is_empty(), "after {stall:?}: {false_failures:?}");
             sim.run_until(30 * SECOND, "all members see each other as alive", |sim| {
                 (0..5).all(|host| sim.count_members(host, Status::Alive) == 5)
             });
-            assert!(!is_short_stall || sim.failures.is_empty(), "{:?}", sim.failures);
-            sim.failures.clear();
+            assert!(!is_short_stall || sim.observed_failures.is_empty(), "{:?}", sim.observed_failures);
+            sim.observed_failures.clear();
         }
     }
 }

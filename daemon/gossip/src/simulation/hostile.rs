@@ -13,9 +13,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::{Simulation, address, name};
 use crate::codec::Codec;
 use crate::core::ExchangeReason;
-use crate::identity::Identity;
+use crate::identity::MemberIdentity;
 use crate::member::Status;
-use crate::wire::{Announcement, BroadcastKind, Entry, Request, Response, State, decode, encode};
+use crate::wire::{Announcement, AnnouncementBody, MemberEntry, MemberState, Request, Response, decode, encode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -105,7 +105,7 @@ fn random_and_corrupted_packets_are_counted_and_dropped() {
     assert!(dropped.malformed > 100 && dropped.replayed > 10 && dropped.stale > 100, "{dropped:?}");
     // These packets are not authenticated, so corrupted names may have been added. One packet can hold only a few, and
     // they are detected as dead.
-    assert!(sim.hosts[0].core.table().len() < 2000, "{}", sim.hosts[0].core.table().len());
+    assert!(sim.hosts[0].core.member_table().len() < 2000, "{}", sim.hosts[0].core.member_table().len());
     sim.run_for(20 * SECOND);
     for host in 0..4 {
         assert_eq!(sim.status(1, &name(host)), Some(Status::Alive), "the real members are unharmed");
@@ -155,14 +155,14 @@ fn corrupted_requests_never_stop_a_member() {
     assert_eq!(sim.status(0, "fresh.global"), Some(Status::Alive));
 }
 
-fn forged_identity(number: u32, generation: u64) -> Identity {
+fn forged_identity(number: u32, generation: u64) -> MemberIdentity {
     let address = SocketAddr::from((Ipv4Addr::from(0x0a01_0000 + number), 1));
-    Identity { name: format!("made-up-{number}").into(), address, generation }
+    MemberIdentity { name: format!("made-up-{number}").into(), address, generation }
 }
 
-fn forged_entry(number: u32, state: State, state_since: i64) -> Entry {
+fn forged_entry(number: u32, state: MemberState, state_since: i64) -> MemberEntry {
     let identity = forged_identity(number, 1);
-    Entry { identity, incarnation: 0, state, state_since, tags_version: (1, 0), tags: Default::default() }
+    MemberEntry { identity, incarnation: 0, state, state_since, tags_version: (1, 0), tags: Default::default() }
 }
 
 #[test]
@@ -170,10 +170,10 @@ fn flood_of_forged_members_stops_at_the_limit() {
     let mut sim = Simulation::new(24);
     sim.timing.max_members = 100;
     sim.start(0, &name(0));
-    let sender = Identity { name: "x".into(), address: address(9), generation: 5 };
-    let entries = (0..1000).map(|number| forged_entry(number, State::Alive, 0)).collect();
+    let sender = MemberIdentity { name: "x".into(), address: address(9), generation: 5 };
+    let entries = (0..1000).map(|number| forged_entry(number, MemberState::Alive, 0)).collect();
     sim.with_core(0, |core, now| core.handle_request(now, Request::Join { sender, entries }));
-    assert_eq!(sim.hosts[0].core.table().len(), 100);
+    assert_eq!(sim.hosts[0].core.member_table().len(), 100);
     assert!(sim.hosts[0].core.dropped_packets().overload >= 900);
     // They are detected as dead, which frees capacity for new members.
     sim.run_for(120 * SECOND);
@@ -212,9 +212,9 @@ fn forged_packets_leave_bounded_state() {
     });
     assert!(sizes_after_dead_members[0] <= 100 && sizes_after_dead_members[1] < 100, "{sizes_after_dead_members:?}");
     let sizes_after_announcements = state_sizes_after_packets(|number| {
-        let kind = BroadcastKind::Tags { version: (1, 1), tags: Default::default() };
+        let body = AnnouncementBody::Tags { version: (1, 1), tags: Default::default() };
         let announcement =
-            encode(&Announcement { name: format!("made-up-{number}").into(), generation: 1, kind }).unwrap();
+            encode(&Announcement { name: format!("made-up-{number}").into(), generation: 1, body }).unwrap();
         [&[0, 0, 0, announcement.len() as u8], &announcement[..]].concat()
     });
     assert!(sizes_after_announcements[2] <= 101, "{sizes_after_announcements:?}");
@@ -225,8 +225,8 @@ fn failure_dated_in_the_future_is_reaped_on_time() {
     let mut sim = Simulation::new(26);
     sim.timing.reap_timeout = 60 * SECOND;
     sim.start(0, &name(0));
-    let sender = Identity { name: "x".into(), address: address(9), generation: 5 };
-    let entries = vec![forged_entry(1, State::Failed, i64::MAX)];
+    let sender = MemberIdentity { name: "x".into(), address: address(9), generation: 5 };
+    let entries = vec![forged_entry(1, MemberState::Failed, i64::MAX)];
     sim.with_core(0, |core, now| core.handle_request(now, Request::Entries { sender, entries }));
     assert_eq!(sim.status(0, "made-up-1"), Some(Status::Failed));
     sim.run_for(80 * SECOND);

@@ -15,7 +15,7 @@ use crate::member::{Prune, Status};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn tags_of<'a>(sim: &'a Simulation, host: usize, member: &str) -> &'a BTreeMap<SharedStr, SharedStr> {
-    &sim.hosts[host].core.table().get(member).unwrap().tags
+    &sim.hosts[host].core.member_table().get(member).unwrap().tags
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn new_member_learns_the_list_at_once_and_its_tags_propagate() {
         assert_eq!(tags_of(&sim, 30, &name(host))["host"], host.to_string().as_str());
     }
     let elapsed = sim.run_until(5 * SECOND, "all members have the new member's tags", |sim| {
-        (0..31).all(|host| sim.hosts[host].core.table().get("late.global").is_some_and(|r| !r.tags.is_empty()))
+        (0..31).all(|host| sim.hosts[host].core.member_table().get("late.global").is_some_and(|r| !r.tags.is_empty()))
     });
     println!("tags propagated after {elapsed:?}");
 }
@@ -72,7 +72,7 @@ fn graceful_leave_is_never_reported_as_a_failure() {
         sim.run_until(60 * SECOND, "all members see the leave", |sim| {
             others.iter().all(|host| sim.status(*host, &name(1)) == Some(Status::Left))
         });
-        assert_eq!(sim.failures, []);
+        assert_eq!(sim.observed_failures, []);
         // It returns in a new generation.
         sim.run_for(SECOND);
         sim.start(1, &name(1));
@@ -133,7 +133,8 @@ fn live_member_is_reported_as_leaving_for_a_minute_after_force_leave() {
         let target = SharedStr::from(name(target));
         let all_report = |sim: &Simulation, expected: Status| {
             sim.hosts.iter().all(|host| {
-                let member = host.core.table().members().into_iter().find(|member| member.name == target).unwrap();
+                let member =
+                    host.core.member_table().members().into_iter().find(|member| member.name == target).unwrap();
                 member.status == Status::Alive && member.reported_status() == expected
             })
         };
@@ -153,12 +154,12 @@ fn restarted_member_rejoins_with_a_higher_generation() {
     sim.join(2, 0);
     sim.run_until(5 * SECOND, "all members see the new generation", |sim| {
         (0..5).all(|host| {
-            let record = sim.hosts[host].core.table().get(&name(2)).unwrap();
+            let record = sim.hosts[host].core.member_table().get(&name(2)).unwrap();
             record.identity.generation > before && record.status == Status::Alive
         })
     });
     sim.run_for(30 * SECOND);
-    assert_eq!(sim.failures, []);
+    assert_eq!(sim.observed_failures, []);
 }
 
 #[test]
@@ -168,13 +169,15 @@ fn member_rejoins_after_its_clock_went_back() {
     let future_generation = sim.hosts[1].core.identity().generation + 1_000_000_000;
     sim.with_core(1, |core, now| core.set_generation_for_test(now, future_generation));
     sim.run_until(10 * SECOND, "all members see the future generation", |sim| {
-        (0..4).all(|host| sim.hosts[host].core.table().get(&name(1)).unwrap().identity.generation >= future_generation)
+        (0..4).all(|host| {
+            sim.hosts[host].core.member_table().get(&name(1)).unwrap().identity.generation >= future_generation
+        })
     });
     sim.start(1, &name(1));
     sim.join(1, 0);
     sim.run_until(10 * SECOND, "all members see the next generation", |sim| {
         (0..4).all(|host| {
-            let record = sim.hosts[host].core.table().get(&name(1)).unwrap();
+            let record = sim.hosts[host].core.member_table().get(&name(1)).unwrap();
             record.identity.generation > future_generation && record.status == Status::Alive
         })
     });
@@ -188,12 +191,12 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
     sim.run_for(SECOND);
     assert_eq!(sim.name_conflicts, [(3, address(1))]);
     for host in [0, 3] {
-        let reported = sim.hosts[host].core.conflict().unwrap();
+        let reported = sim.hosts[host].core.name_conflict().unwrap();
         assert!(reported.contains("10.0.0.2:4648") && reported.contains("10.0.0.4:4648"), "{reported}");
     }
     sim.run_for(30 * SECOND);
     for host in 0..3 {
-        let record = sim.hosts[host].core.table().get(&name(1)).unwrap();
+        let record = sim.hosts[host].core.member_table().get(&name(1)).unwrap();
         assert_eq!((record.identity.address, record.status), (address(1), Status::Alive));
     }
     assert_eq!(sim.count_members(3, Status::Alive), 1, "the duplicate must not join");
@@ -203,7 +206,7 @@ fn duplicate_name_is_rejected_and_the_first_member_stays() {
     sim.join(3, 0);
     sim.run_until(10 * SECOND, "the second member holds the name", |sim| {
         [0, 2, 3].iter().all(|host| {
-            let record = sim.hosts[*host].core.table().get(&name(1)).unwrap();
+            let record = sim.hosts[*host].core.member_table().get(&name(1)).unwrap();
             record.identity.address == address(3) && record.status == Status::Alive
         })
     });
@@ -242,13 +245,15 @@ fn merging_pools_keep_the_older_member_of_a_name() {
     sim.join(3, 0);
     sim.run_until(60 * SECOND, "all other members list the older holder of the name", |sim| {
         (0..4).all(|host| {
-            let record = sim.hosts[host].core.table().get(&name(1)).unwrap();
+            let record = sim.hosts[host].core.member_table().get(&name(1)).unwrap();
             record.identity.address == address(1)
                 && record.status == Status::Alive
                 && sim.count_members(host, Status::Alive) == 4
         })
     });
-    sim.run_until(60 * SECOND, "the newer holder learns of the conflict", |sim| sim.hosts[4].core.conflict().is_some());
+    sim.run_until(60 * SECOND, "the newer holder learns of the conflict", |sim| {
+        sim.hosts[4].core.name_conflict().is_some()
+    });
     sim.run_for(60 * SECOND);
     assert!((0..4).all(|host| sim.count_members(host, Status::Alive) == 4), "the membership must stay stable");
 }
@@ -261,13 +266,14 @@ fn new_member_receives_thousands_of_entries_in_one_exchange() {
     sim.start(1, &name(1));
     let now = sim.now();
     let others = (2..5000).map(|host| {
-        let identity = crate::identity::Identity { name: name(host).into(), address: address(host), generation: 5 };
+        let identity =
+            crate::identity::MemberIdentity { name: name(host).into(), address: address(host), generation: 5 };
         let tags = BTreeMap::from([("build".into(), "0.1.0".into())]);
         let (incarnation, tags_version) = (0, (5, 0));
-        crate::wire::Entry {
+        crate::wire::MemberEntry {
             identity,
             incarnation,
-            state: crate::wire::State::Alive,
+            state: crate::wire::MemberState::Alive,
             state_since: now.wall.0,
             tags_version,
             tags,

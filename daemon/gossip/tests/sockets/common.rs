@@ -18,7 +18,7 @@ pub fn unique_address() -> SocketAddr {
 /// A member on a free port, with fast timing and no persistence. It tolerates delays on a loaded machine.
 pub fn config(name: &str) -> Config {
     let address = unique_address();
-    let [base_suspicion_timeout, exchange_timeout] = [5, 60].map(Duration::from_secs);
+    let [base_suspicion_timeout, tcp_request_timeout] = [5, 60].map(Duration::from_secs);
     Config {
         name: name.into(),
         bind: address,
@@ -28,11 +28,11 @@ pub fn config(name: &str) -> Config {
         directory: None,
         timing: Timing {
             base_suspicion_timeout,
-            exchange_timeout,
-            leave_timeout: exchange_timeout,
+            tcp_request_timeout,
+            leave_timeout: tcp_request_timeout,
             ..Timing::for_tests()
         },
-        runtime: Runtime::real(2),
+        runtime: Runtime::with_blocking_threads(2),
     }
 }
 
@@ -66,7 +66,7 @@ impl Pool {
             configure(&mut config);
             let member = start(config).await;
             if let Some(first) = members.first() {
-                let report = member.join(&[first.local().address.to_string()]).await;
+                let report = member.join(&[first.local_member().address.to_string()]).await;
                 assert_eq!((report.joined, report.errors.len()), (1, 0), "{report:?}");
             }
             members.push(member);
@@ -75,7 +75,7 @@ impl Pool {
     }
 
     pub fn address(&self, index: usize) -> String {
-        self.members[index].local().address.to_string()
+        self.members[index].local_member().address.to_string()
     }
 
     pub async fn wait_until_all_alive(&self, count: usize) {

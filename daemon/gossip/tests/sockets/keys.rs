@@ -26,7 +26,7 @@ async fn key_rotation_drops_no_packets() {
     let key = |text: &str| GossipKey::from_base64(text).unwrap();
 
     let list_report = a.keyring_list().await.unwrap();
-    assert_eq!((list_report.nodes, list_report.responses, list_report.errors.len()), (4, 4, 0));
+    assert_eq!((list_report.member_count, list_report.response_count, list_report.errors.len()), (4, 4, 0));
     assert_eq!(list_report.keys, BTreeMap::from([(key(&old), 4)]));
     assert!(!format!("{list_report:?}").contains(&old), "Debug output must not contain the key");
 
@@ -34,13 +34,13 @@ async fn key_rotation_drops_no_packets() {
     assert!(matches!(a.keyring_remove(&old).await, Err(KeyringError::RemovingPrimary)));
     assert!(matches!(a.keyring_install("short").await, Err(KeyringError::Key(_))));
     let install_report = a.keyring_install(&new).await.unwrap();
-    assert_eq!((install_report.responses, install_report.keys[&key(&new)]), (4, 4));
+    assert_eq!((install_report.response_count, install_report.keys[&key(&new)]), (4, 4));
     let use_report = pool.members[2].keyring_use(&new).await.unwrap();
-    assert_eq!((use_report.responses, use_report.primary.clone()), (4, BTreeMap::from([(key(&new), 4)])));
+    assert_eq!((use_report.response_count, use_report.primary_keys.clone()), (4, BTreeMap::from([(key(&new), 4)])));
     assert!(pool.members.iter().all(|gossip| gossip.stats().dropped.wrong_key == 0), "both keys are known");
     let remove_report = pool.members[3].keyring_remove(&old).await.unwrap();
     assert_eq!(
-        (remove_report.responses, remove_report.errors.len(), remove_report.keys),
+        (remove_report.response_count, remove_report.errors.len(), remove_report.keys),
         (4, 0, BTreeMap::from([(key(&new), 4)]))
     );
     // Packets encrypted with the old key may arrive after it is removed. After those, none may be dropped for a wrong
@@ -71,7 +71,7 @@ async fn keyring_report_names_unreachable_members() {
     pool.wait_until_all_alive(3).await;
     pool.members[1].stop().await;
     let report = pool.members[0].keyring_install(&generate_key().unwrap()).await.unwrap();
-    assert_eq!((report.nodes, report.responses), (3, 2));
+    assert_eq!((report.member_count, report.response_count), (3, 2));
     assert_eq!(report.errors.keys().map(|name| &**name).collect::<Vec<_>>(), ["b"]);
 }
 
@@ -101,13 +101,13 @@ async fn use_key_is_rejected_if_a_member_may_lack_the_key() {
         assert!(error.to_string().contains(message), "{error}");
         let list_report = pool.members[0].keyring_list().await.unwrap();
         assert_eq!(
-            list_report.primary,
-            BTreeMap::from([(key.clone(), list_report.responses)]),
+            list_report.primary_keys,
+            BTreeMap::from([(key.clone(), list_report.response_count)]),
             "no member may use the new key"
         );
     };
     assert_use_rejected("install it first").await;
-    assert_eq!(pool.members[0].keyring_install(&new).await.unwrap().responses, 3);
+    assert_eq!(pool.members[0].keyring_install(&new).await.unwrap().response_count, 3);
     pool.members[2].stop().await;
     assert_use_rejected("cannot reach").await;
 }
@@ -118,7 +118,7 @@ async fn join_reports_the_kind_of_key_mismatch() {
     let mut config_a = config("a");
     config_a.keyring = keyring_with(&key_a);
     let a = start(config_a).await;
-    let address = a.local().address;
+    let address = a.local_member().address;
     let unencrypted = start(config("clear")).await;
     let mut config_mismatched = config("other");
     config_mismatched.keyring = keyring_with(&key_b);
@@ -127,7 +127,11 @@ async fn join_reports_the_kind_of_key_mismatch() {
     for (from, to, expected) in [
         (&unencrypted, address, JoinError::EncryptionRequired { address }),
         (&mismatched, address, JoinError::KeyMismatch { address }),
-        (&a, unencrypted.local().address, JoinError::PeerUnencrypted { address: unencrypted.local().address }),
+        (
+            &a,
+            unencrypted.local_member().address,
+            JoinError::PeerUnencrypted { address: unencrypted.local_member().address },
+        ),
     ] {
         let report = from.join(&[to.to_string()]).await;
         assert_eq!(report.joined, 0);
@@ -151,7 +155,7 @@ async fn invalid_traffic_is_counted_by_kind_and_ignored() {
     let mut config_a = config("a");
     config_a.keyring = keyring_with(&generate_key().unwrap());
     let a = start(config_a).await;
-    let address = a.local().address;
+    let address = a.local_member().address;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for packet in [&b"hello"[..], &[0xd1; 40], &[0xd2; 100], &[7; 1600], &[]] {
         socket.send_to(packet, address).unwrap();

@@ -22,7 +22,7 @@ async fn members_join_through_any_peer_and_see_each_others_tags() {
             assert_eq!(member.tags["name"], *member.name, "tags came with the list");
             assert!(member.generation > 1_600_000_000_000, "milliseconds since 1970");
         }
-        assert_eq!(gossip.local().status, Status::Alive);
+        assert_eq!(gossip.local_member().status, Status::Alive);
         assert_eq!(gossip.stats().members[&Status::Alive], 4);
         assert_eq!(gossip.stats().dropped.total() - gossip.stats().dropped.stale, 0);
     }
@@ -45,7 +45,7 @@ async fn leave_is_reported_as_left_and_crash_as_failed() {
     let pool = Pool::start(5).await;
     pool.wait_until_all_alive(5).await;
     pool.members[1].leave().await;
-    assert_eq!(pool.members[1].local().status, Status::Left);
+    assert_eq!(pool.members[1].local_member().status, Status::Left);
     wait_until("b has left", || {
         [0, 2, 3, 4].iter().all(|index| status(&pool.members[*index], "b") == Some(Status::Left))
     })
@@ -82,7 +82,7 @@ async fn restarted_member_rejoins_from_persisted_peers_with_a_higher_generation(
     let d = start(config_d.clone()).await;
     assert_eq!(d.join(&[pool.address(2)]).await.joined, 1);
     wait_until("all see d", || pool.members.iter().all(|gossip| status(gossip, "d") == Some(Status::Alive))).await;
-    let first = d.local();
+    let first = d.local_member();
     wait_until("the peers are persisted", || {
         std::fs::read_to_string(directory.path().join("peers.json")).is_ok_and(|text| text.contains(&pool.address(0)))
     })
@@ -114,8 +114,8 @@ async fn duplicate_name_is_rejected_and_both_sides_report_both_addresses() {
     pool.wait_until_all_alive(3).await;
     let second = start(config("b")).await;
     let report = second.join(&[pool.address(0)]).await;
-    let holder = pool.members[1].local().address;
-    let claimant = second.local().address;
+    let holder = pool.members[1].local_member().address;
+    let claimant = second.local_member().address;
     assert_eq!(report.joined, 0);
     let [(text, error @ JoinError::Conflict { .. })] = &report.errors[..] else { panic!("{report:?}") };
     assert_eq!(*text, pool.address(0));
@@ -132,7 +132,7 @@ async fn duplicate_name_is_rejected_and_both_sides_report_both_addresses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_joins_report_the_cause() {
     let a = start(config("a")).await;
-    let local_address = a.local().address.to_string();
+    let local_address = a.local_member().address.to_string();
     // A port that was free a moment ago.
     let closed_address = std::net::TcpListener::bind(unique_address()).unwrap().local_addr().unwrap().to_string();
     let targets = [local_address, closed_address.clone(), "no such name".to_owned(), "a:b:".to_owned()];
@@ -151,7 +151,8 @@ async fn failed_joins_report_the_cause() {
     closer.join().unwrap();
 
     let base_config = config("x");
-    let Err(error) = Gossip::start(nomadd_gossip::Config { bind: a.local().address, ..base_config }).await else {
+    let Err(error) = Gossip::start(nomadd_gossip::Config { bind: a.local_member().address, ..base_config }).await
+    else {
         panic!()
     };
     assert!(matches!(error, StartError::Bind { .. }), "{error}");
@@ -165,13 +166,13 @@ async fn joins_by_ipv6_address_and_host_name() {
     let ipv6 = "[::1]:0".parse().unwrap();
     let a = start(nomadd_gossip::Config { bind: ipv6, advertise: ipv6, ..config("a") }).await;
     let b = start(nomadd_gossip::Config { bind: ipv6, advertise: ipv6, ..config("b") }).await;
-    assert_eq!(b.join(&[a.local().address.to_string()]).await.joined, 1);
+    assert_eq!(b.join(&[a.local_member().address.to_string()]).await.joined, 1);
     wait_until("they see each other", || [&a, &b].iter().all(|gossip| gossip.stats().members[&Status::Alive] == 2))
         .await;
     let local = "127.0.0.1:0".parse().unwrap();
     let c = start(nomadd_gossip::Config { bind: local, advertise: local, ..config("c") }).await;
     let d = start(config("d")).await;
-    let name = format!("localhost:{}", c.local().address.port());
+    let name = format!("localhost:{}", c.local_member().address.port());
     let report = d.join(&[name]).await;
     assert_eq!((report.joined, report.errors.len()), (1, 0), "{report:?}");
 }
@@ -181,11 +182,11 @@ async fn failure_is_detected_within_ten_seconds_by_default() {
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
         let mut config = config(name);
-        config.timing = Timing { exchange_timeout: config.timing.exchange_timeout, ..Timing::default() };
+        config.timing = Timing { tcp_request_timeout: config.timing.tcp_request_timeout, ..Timing::default() };
         members.push(start(config).await);
     }
     for member in &members[1..] {
-        assert_eq!(member.join(&[members[0].local().address.to_string()]).await.joined, 1);
+        assert_eq!(member.join(&[members[0].local_member().address.to_string()]).await.joined, 1);
     }
     wait_until("all members see each other as alive", || {
         members.iter().all(|gossip| gossip.stats().members[&Status::Alive] == 3)

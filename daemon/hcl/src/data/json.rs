@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{DataError, Entry, MAX_DEPTH, Node, NumberMode, Position, with_hint};
+use super::{DataFileError, Entry, MAX_DEPTH, Node, NumberMode, Position, with_hint};
 use crate::source::File;
 
-pub(super) fn parse(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMap<String, Entry>, DataError> {
-    let error_at = |line, column, message: String| DataError {
+pub(super) fn parse(file: &str, text: &str, numbers: NumberMode) -> Result<BTreeMap<String, Entry>, DataFileError> {
+    let error_at = |line, column, message: String| DataFileError {
         position: Position { file: file.to_owned(), line, column },
         message,
     };

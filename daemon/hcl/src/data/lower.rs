@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{DataError, Entry, MAX_DEPTH, Node, NumberMode, Position};
+use super::{DataFileError, Entry, MAX_DEPTH, Node, NumberMode, Position};
 use crate::source::{File, Span};
-use crate::tree::{Body, Expression, Item, Kind};
+use crate::tree::{Body, Expression, ExpressionKind, Item};
 
 type Entries = BTreeMap<String, Entry>;
 
@@ -20,15 +20,15 @@ impl Lowerer<'_> {
         Position { file: self.file.name.to_owned(), line, column }
     }
 
-    fn check_depth(&self, depth: usize, span: Span) -> Result<(), DataError> {
+    fn check_depth(&self, depth: usize, span: Span) -> Result<(), DataFileError> {
         if depth > MAX_DEPTH {
             let message = format!("blocks are nested more than {MAX_DEPTH} deep");
-            return Err(DataError { position: self.position(span), message });
+            return Err(DataFileError { position: self.position(span), message });
         }
         Ok(())
     }
 
-    pub fn body(&self, body: &Body, depth: usize) -> Result<Entries, DataError> {
+    pub fn body(&self, body: &Body, depth: usize) -> Result<Entries, DataFileError> {
         let mut entries = Entries::new();
         for item in &body.items {
             match item {
@@ -58,30 +58,30 @@ impl Lowerer<'_> {
         Ok(entries)
     }
 
-    fn value(&self, value: &Expression, depth: usize) -> Result<Node, DataError> {
+    fn value(&self, value: &Expression, depth: usize) -> Result<Node, DataFileError> {
         self.check_depth(depth, value.span)?;
-        let not_literal = |span| DataError {
+        let not_literal = |span| DataFileError {
             position: self.position(span),
             message: "only literal values are allowed here".to_owned(),
         };
         Ok(match &value.kind {
-            Kind::Null => Node::Null,
-            Kind::Bool(flag) => Node::Bool(*flag),
-            Kind::Number(number) => match self.numbers {
+            ExpressionKind::Null => Node::Null,
+            ExpressionKind::Bool(flag) => Node::Bool(*flag),
+            ExpressionKind::Number(number) => match self.numbers {
                 NumberMode::AsValues => Node::Number(number.to_f64()),
                 NumberMode::AsWritten => Node::Text(self.file.slice(value.span).to_owned()),
             },
-            Kind::Text(text) => Node::Text(text.to_string()),
-            Kind::List(items) => {
+            ExpressionKind::Text(text) => Node::Text(text.to_string()),
+            ExpressionKind::List(items) => {
                 let entry = |item: &Expression| {
                     Ok(Entry { position: self.position(item.span), node: self.value(item, depth + 1)? })
                 };
                 Node::List(items.iter().map(entry).collect::<Result<_, _>>()?)
             }
-            Kind::Object(items) => {
+            ExpressionKind::Object(items) => {
                 let mut entries = Entries::new();
                 for (key, item) in items {
-                    let Kind::Text(name) = &key.kind else { return Err(not_literal(key.span)) };
+                    let ExpressionKind::Text(name) = &key.kind else { return Err(not_literal(key.span)) };
                     set_attribute(
                         &mut entries,
                         name,
@@ -95,13 +95,13 @@ impl Lowerer<'_> {
     }
 }
 
-fn set_attribute(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), DataError> {
+fn set_attribute(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), DataFileError> {
     match entries.get(key) {
         // `meta = { … }` is the same as `meta { … }`, which may be repeated.
         Some(old) if !matches!((&old.node, &entry.node), (Node::Block(_) | Node::List(_), Node::Block(_))) => {
             let first_line = old.position.line;
             let message = format!("invalid HCL: {key:?} is already set on line {first_line}");
-            Err(DataError { position: entry.position, message })
+            Err(DataFileError { position: entry.position, message })
         }
         _ => {
             merge_block(entries, key, entry, false);

@@ -92,7 +92,7 @@ fn deep_nesting_is_refused() {
 }
 
 #[test]
-fn both_parsers_give_the_same_tree() {
+fn hcl1_and_hcl2_parsers_give_the_same_tree() {
     let hcl2 = "a = \"x\\ty\"\nb = -2\nc \"l\" {\n  d = [1, { e = true }]\n}\nf = <<-EOF\n  one\n\n   two\n  EOF\n";
     assert!(hcl2::parse_body(hcl2).is_ok());
     let hcl1_text = format!("\"z\" = 1\n{hcl2}");

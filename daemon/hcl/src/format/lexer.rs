@@ -12,7 +12,7 @@ pub(super) enum Syntax {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum TokenKind {
     Word,
     Number,
     /// An operator or a bracket.
@@ -32,21 +32,21 @@ pub(super) enum Kind {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Token<'a> {
-    pub kind: Kind,
+    pub kind: TokenKind,
     pub text: &'a str,
     pub offset: usize,
 }
 
 impl Token<'_> {
     pub fn is_symbol(&self, symbol: &str) -> bool {
-        self.kind == Kind::Symbol && self.text == symbol
+        self.kind == TokenKind::Symbol && self.text == symbol
     }
 
     /// 1 if it opens a bracket, -1 if it closes one.
     pub fn nesting_delta(&self) -> isize {
         match (self.kind, self.text) {
-            (Kind::SequenceStart, _) | (Kind::Symbol, "{" | "[" | "(") => 1,
-            (Kind::SequenceEnd, _) | (Kind::Symbol, "}" | "]" | ")") => -1,
+            (TokenKind::SequenceStart, _) | (TokenKind::Symbol, "{" | "[" | "(") => 1,
+            (TokenKind::SequenceEnd, _) | (TokenKind::Symbol, "}" | "]" | ")") => -1,
             _ => 0,
         }
     }
@@ -123,7 +123,7 @@ impl<'a> Lexer<'a> {
         &self.source[self.pos..]
     }
 
-    fn emit(&mut self, kind: Kind, length: usize) {
+    fn emit(&mut self, kind: TokenKind, length: usize) {
         if length > 0 {
             self.output.push(Token { kind, text: &self.rest()[..length], offset: self.pos });
             self.pos += length;
@@ -138,40 +138,40 @@ impl<'a> Lexer<'a> {
         while let Some(c) = self.rest().chars().next() {
             let rest = self.rest();
             match c {
-                '\n' => self.emit(Kind::Newline, 1),
-                '\r' if rest.starts_with("\r\n") => self.emit(Kind::Newline, 2),
+                '\n' => self.emit(TokenKind::Newline, 1),
+                '\r' if rest.starts_with("\r\n") => self.emit(TokenKind::Newline, 2),
                 _ if c.is_whitespace() => self.pos += c.len_utf8(),
-                _ if c == '#' || rest.starts_with("//") => self.emit(Kind::LineComment, line_length(rest)),
+                _ if c == '#' || rest.starts_with("//") => self.emit(TokenKind::LineComment, line_length(rest)),
                 _ if rest.starts_with("/*") => {
-                    self.emit(Kind::BlockComment, rest[2..].find("*/").map_or(rest.len(), |end| end + 4));
+                    self.emit(TokenKind::BlockComment, rest[2..].find("*/").map_or(rest.len(), |end| end + 4));
                 }
-                '"' if is_hcl1 => self.emit(Kind::Word, hcl1_string_length(rest)),
+                '"' if is_hcl1 => self.emit(TokenKind::Word, hcl1_string_length(rest)),
                 '"' => {
-                    self.emit(Kind::TextStart, 1);
+                    self.emit(TokenKind::TextStart, 1);
                     self.lex_text(None);
                 }
-                _ if rest.starts_with("<<") && is_hcl1 => self.emit(Kind::Word, hcl1_heredoc_length(rest)),
+                _ if rest.starts_with("<<") && is_hcl1 => self.emit(TokenKind::Word, hcl1_heredoc_length(rest)),
                 _ if rest.starts_with("<<") => {
                     let opening_line = &rest[..line_length(rest)];
-                    self.emit(Kind::TextStart, opening_line.len());
+                    self.emit(TokenKind::TextStart, opening_line.len());
                     self.lex_text(Some(opening_line[2..].strip_prefix('-').unwrap_or(&opening_line[2..])));
                 }
-                '}' if in_sequence && braces == 0 => return self.emit(Kind::SequenceEnd, 1),
-                '~' if in_sequence && rest.starts_with("~}") => return self.emit(Kind::SequenceEnd, 2),
+                '}' if in_sequence && braces == 0 => return self.emit(TokenKind::SequenceEnd, 1),
+                '~' if in_sequence && rest.starts_with("~}") => return self.emit(TokenKind::SequenceEnd, 2),
                 '{' | '}' => {
                     braces = if c == '{' { braces + 1 } else { braces.saturating_sub(1) };
-                    self.emit(Kind::Symbol, 1);
+                    self.emit(TokenKind::Symbol, 1);
                 }
                 _ if is_hcl1 && (is_word_char(c) || matches!(c, '.' | '+')) => {
                     let length =
                         length_while(rest, |c| (is_word_char(c) || matches!(c, '.' | '+')) && !c.is_whitespace());
-                    self.emit(Kind::Word, length);
+                    self.emit(TokenKind::Word, length);
                 }
-                '0'..='9' => self.emit(Kind::Number, number_length(rest)),
-                _ if is_word_char(c) && c != '-' => self.emit(Kind::Word, length_while(rest, is_word_char)),
+                '0'..='9' => self.emit(TokenKind::Number, number_length(rest)),
+                _ if is_word_char(c) && c != '-' => self.emit(TokenKind::Word, length_while(rest, is_word_char)),
                 _ => {
                     let long_symbol = LONG_SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
-                    self.emit(Kind::Symbol, long_symbol.map_or(1, |symbol| symbol.len()));
+                    self.emit(TokenKind::Symbol, long_symbol.map_or(1, |symbol| symbol.len()));
                 }
             }
         }
@@ -193,14 +193,14 @@ impl<'a> Lexer<'a> {
                 _ => None,
             };
             if let Some(end) = end {
-                self.emit(Kind::Text, length);
-                return self.emit(Kind::TextEnd, end);
+                self.emit(TokenKind::Text, length);
+                return self.emit(TokenKind::TextEnd, end);
             }
             match remaining {
                 [b'\\', _, ..] if tag.is_none() => length += 2,
                 [b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..] => length += 3,
                 [b'$' | b'%', b'{', ..] => {
-                    self.emit(Kind::Text, std::mem::take(&mut length));
+                    self.emit(TokenKind::Text, std::mem::take(&mut length));
                     self.lex_sequence();
                 }
                 _ => length += 1,
@@ -210,11 +210,11 @@ impl<'a> Lexer<'a> {
 
     fn lex_sequence(&mut self) {
         let (first, start) = (self.output.len(), self.pos);
-        self.emit(Kind::SequenceStart, if self.rest()[2..].starts_with('~') { 3 } else { 2 });
+        self.emit(TokenKind::SequenceStart, if self.rest()[2..].starts_with('~') { 3 } else { 2 });
         self.lex_code(true);
         if self.syntax != Syntax::Job || is_runtime_variable(&self.output[first..]) {
             self.output.truncate(first);
-            self.output.push(Token { kind: Kind::Text, text: &self.source[start..self.pos], offset: start });
+            self.output.push(Token { kind: TokenKind::Text, text: &self.source[start..self.pos], offset: start });
         }
     }
 }
@@ -222,7 +222,7 @@ impl<'a> Lexer<'a> {
 /// Whether a sequence is a name such as `${attr.kernel.name}`, which is copied into the job with its spaces.
 fn is_runtime_variable(sequence: &[Token<'_>]) -> bool {
     let [start, root, next, ..] = sequence else { return false };
-    let is_name =
-        root.kind == Kind::Word && (next.is_symbol(".") || next.is_symbol("[") || next.kind == Kind::SequenceEnd);
+    let is_name = root.kind == TokenKind::Word
+        && (next.is_symbol(".") || next.is_symbol("[") || next.kind == TokenKind::SequenceEnd);
     start.text.starts_with('$') && is_name && !matches!(root.text, "var" | "local")
 }

@@ -1,6 +1,6 @@
 //! Decides which adjacent tokens the HCL formatter separates by a space. A sequence is a template's `${…}` or `%{…}`.
 
-use super::lexer::{Kind, Syntax, Token};
+use super::lexer::{Syntax, Token, TokenKind};
 
 /// The symbols after which a minus is a sign.
 const BEFORE_SIGN: [&str; 21] =
@@ -20,8 +20,10 @@ pub(super) fn join(tokens: &[Token<'_>], syntax: Syntax) -> String {
 
 /// Returns whether a space follows `token`. The first matching rule wins.
 fn is_separated(previous: Option<&Token<'_>>, token: &Token<'_>, next: &Token<'_>, syntax: Syntax) -> bool {
-    let is_word = token.kind == Kind::Word;
-    if matches!(token.kind, Kind::TextStart | Kind::Text) || matches!(next.kind, Kind::Text | Kind::TextEnd) {
+    let is_word = token.kind == TokenKind::Word;
+    if matches!(token.kind, TokenKind::TextStart | TokenKind::Text)
+        || matches!(next.kind, TokenKind::Text | TokenKind::TextEnd)
+    {
         return false;
     }
     if next.is_symbol(",")
@@ -33,11 +35,13 @@ fn is_separated(previous: Option<&Token<'_>>, token: &Token<'_>, next: &Token<'_
     if is_word && (next.is_symbol("(") || (syntax == Syntax::Hcl1 && next.is_symbol(":"))) {
         return false;
     }
-    if token.is_symbol(",") || (is_word && token.text == "in" && previous.is_some_and(|name| name.kind == Kind::Word)) {
+    if token.is_symbol(",")
+        || (is_word && token.text == "in" && previous.is_some_and(|name| name.kind == TokenKind::Word))
+    {
         return true;
     }
     if token.is_symbol("!")
-        || (next.is_symbol("[") && (is_word || token.kind == Kind::Number || token.nesting_delta() < 0))
+        || (next.is_symbol("[") && (is_word || token.kind == TokenKind::Number || token.nesting_delta() < 0))
     {
         return false;
     }
@@ -48,9 +52,9 @@ fn is_separated(previous: Option<&Token<'_>>, token: &Token<'_>, next: &Token<'_
         return !(token.is_symbol("{") && next.is_symbol("}"));
     }
     match (token.kind, next.kind) {
-        (Kind::SequenceStart, _) => next.is_symbol("{"),
-        (_, Kind::SequenceEnd) => token.is_symbol("}"),
-        (Kind::SequenceEnd, _) => false,
+        (TokenKind::SequenceStart, _) => next.is_symbol("{"),
+        (_, TokenKind::SequenceEnd) => token.is_symbol("}"),
+        (TokenKind::SequenceEnd, _) => false,
         _ => token.nesting_delta() <= 0 && next.nesting_delta() >= 0,
     }
 }

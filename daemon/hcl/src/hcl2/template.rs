@@ -12,7 +12,7 @@ use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::TreeBuilder;
 use crate::diagnostic::ParseResult;
-use crate::tree::{Kind, Part, TemplateFor};
+use crate::tree::{ExpressionKind, TemplateFor, TemplatePart};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TemplateStyle {
@@ -45,7 +45,7 @@ impl Segment<'_> {
 }
 
 impl TreeBuilder<'_> {
-    pub(super) fn template(&self, template: &Template, style: TemplateStyle) -> ParseResult<Kind> {
+    pub(super) fn template(&self, template: &Template, style: TemplateStyle) -> ParseResult<ExpressionKind> {
         let mut segments = Vec::new();
         self.flatten(template, style, &mut segments);
         if let [Segment::Interpolation(value, range)] = &*segments {
@@ -58,9 +58,9 @@ impl TreeBuilder<'_> {
         let mut segments = segments.into_iter();
         let mut parts = self.parts(&mut segments)?.0;
         match &mut *parts {
-            [] => Ok(Kind::Text(Arc::from(""))),
-            [Part::Text(text)] => Ok(Kind::Text(Arc::from(text.as_str()))),
-            _ => Ok(Kind::Template(parts)),
+            [] => Ok(ExpressionKind::Text(Arc::from(""))),
+            [TemplatePart::Text(text)] => Ok(ExpressionKind::Text(Arc::from(text.as_str()))),
+            _ => Ok(ExpressionKind::Template(parts)),
         }
     }
 
@@ -106,7 +106,8 @@ impl TreeBuilder<'_> {
         let mut expression = self.expression(&value.expr)?;
         let is_plain_reference =
             matches!(value.expr, hcl::edit::expr::Expression::Variable(_) | hcl::edit::expr::Expression::Traversal(_));
-        if let (true, Strip::None, Kind::Reference(reference)) = (is_plain_reference, value.strip, &mut expression.kind)
+        if let (true, Strip::None, ExpressionKind::Reference(reference)) =
+            (is_plain_reference, value.strip, &mut expression.kind)
         {
             let source_text = self.slice(range);
             if source_text.starts_with("${") && source_text.ends_with('}') {
@@ -120,29 +121,31 @@ impl TreeBuilder<'_> {
     fn parts<'e>(
         &self,
         segments: &mut impl Iterator<Item = Segment<'e>>,
-    ) -> ParseResult<(Vec<Part>, Option<Segment<'e>>)> {
-        let mut parts: Vec<Part> = Vec::new();
+    ) -> ParseResult<(Vec<TemplatePart>, Option<Segment<'e>>)> {
+        let mut parts: Vec<TemplatePart> = Vec::new();
         while let Some(segment) = segments.next() {
             match segment {
                 Segment::Text(text) => match parts.last_mut() {
-                    Some(Part::Text(previous)) => previous.push_str(&text),
+                    Some(TemplatePart::Text(previous)) => previous.push_str(&text),
                     _ if text.is_empty() => {}
-                    _ => parts.push(Part::Text(text)),
+                    _ => parts.push(TemplatePart::Text(text)),
                 },
-                Segment::Interpolation(value, range) => parts.push(Part::Value(self.interpolation(value, range)?)),
+                Segment::Interpolation(value, range) => {
+                    parts.push(TemplatePart::Value(self.interpolation(value, range)?))
+                }
                 Segment::If(directive) => {
                     let condition = self.expression(&directive.if_expr.cond_expr)?;
                     let (then_parts, end) = self.parts(segments)?;
                     let else_parts =
                         if matches!(end, Some(Segment::Else(_))) { self.parts(segments)?.0 } else { Vec::new() };
-                    parts.push(Part::If(condition, then_parts, else_parts));
+                    parts.push(TemplatePart::If(condition, then_parts, else_parts));
                 }
                 Segment::For(directive) => {
                     let for_expr = &directive.for_expr;
                     let collection = self.expression(&for_expr.collection_expr)?;
                     let key_name = for_expr.key_var.as_ref().map(|name| Arc::from(name.as_str()));
                     let body = self.parts(segments)?.0;
-                    parts.push(Part::For(TemplateFor {
+                    parts.push(TemplatePart::For(TemplateFor {
                         key_name,
                         value_name: Arc::from(for_expr.value_var.as_str()),
                         collection,

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use nomadd_acl::Capability;
+use nomadd_acl::NamespaceCapability;
 use nomadd_model::SharedStr;
 
 use super::Authorization;
@@ -30,7 +30,11 @@ pub(super) fn describe_capabilities(capabilities: AnyOfCapabilities) -> String {
     format!("the capability {}", names.join(" or "))
 }
 
-pub(crate) fn decide(rule: Access, requested_object: &RequestedObject, caller: &Authorization) -> Result<(), ApiError> {
+pub(crate) fn check_access(
+    rule: Access,
+    requested_object: &RequestedObject,
+    caller: &Authorization,
+) -> Result<(), ApiError> {
     let (acl, RequestedObject { namespace, job, name }) = (&*caller.acl, requested_object);
     let require_that =
         |allowed: bool, required: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(required)) };
@@ -42,25 +46,25 @@ pub(crate) fn decide(rule: Access, requested_object: &RequestedObject, caller: &
     };
     match rule {
         _ if acl.is_management() => Ok(()),
-        Access::Public | Access::PerItem => Ok(()),
+        Access::Public | Access::FilteredPerItem => Ok(()),
         Access::Management => Err(denied("a management token")),
         Access::List(capabilities) if *namespace == "*" => require_in_any_namespace(capabilities),
-        Access::InBody(capabilities) => require_in_any_namespace(capabilities),
-        Access::Namespace(capabilities) | Access::List(capabilities) | Access::OnObject(_, capabilities) => {
+        Access::NamespaceInBody(capabilities) => require_in_any_namespace(capabilities),
+        Access::Namespace(capabilities) | Access::List(capabilities) | Access::NamespaceOfObject(_, capabilities) => {
             caller.require(namespace, capabilities)
         }
         Access::Services if acl.workload().is_some() => Ok(()),
-        Access::Services => decide(Access::List(&[Capability::ReadJob]), requested_object, caller),
+        Access::Services => check_access(Access::List(&[NamespaceCapability::ReadJob]), requested_object, caller),
         Access::AllocationData
             if acl.workload().is_some_and(|workload_identity| is_same_job(workload_identity, namespace, job)) =>
         {
             Ok(())
         }
-        Access::AllocationData => caller.require(namespace, &[Capability::ReadFs]),
-        Access::Exec => caller.require(namespace, &[Capability::AllocExec]),
+        Access::AllocationData => caller.require(namespace, &[NamespaceCapability::ReadFs]),
+        Access::Exec => caller.require(namespace, &[NamespaceCapability::AllocExec]),
         Access::Variables => require_that(acl.allows_any_variable("*"), format_args!("a variables rule")),
         Access::Kv => require_that(acl.allows_any_kv(), format_args!("a kv rule")),
-        Access::NamedNamespace => {
+        Access::NamespaceInPath => {
             require_that(acl.is_namespace_visible(name), format_args!("some capability in namespace {name:?}"))
         }
         Access::NodeOrSelf(_) if caller.grant.node.is_some_and(|node| name.parse() == Ok(node)) => Ok(()),
@@ -74,7 +78,7 @@ pub(crate) fn decide(rule: Access, requested_object: &RequestedObject, caller: &
             acl.allows_node_pool(name, required),
             format_args!("the capability {required} on node pool {name:?}"),
         ),
-        Access::OperatorAllows(required) => {
+        Access::OperatorCapability(required) => {
             require_that(acl.allows_operator_capability(required), format_args!("the operator capability {required}"))
         }
     }

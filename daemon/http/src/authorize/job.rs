@@ -1,6 +1,6 @@
 //! Authorizes job submission beyond the route's capability: the volumes and plugins that the job uses.
 
-use nomadd_acl::{Capability, Level, VolumeCapability};
+use nomadd_acl::{AccessLevel, NamespaceCapability, VolumeCapability};
 use nomadd_model::spec::{Job, TaskGroup, VolumeRequest};
 
 use super::{Authorization, denied};
@@ -24,17 +24,20 @@ pub(crate) fn authorize_job(
     caller.require(namespace, capabilities)?;
     for group in job.task_groups.iter().flatten() {
         if group.tasks.iter().flatten().any(|task| task.csi_plugin_config.is_some()) {
-            caller.require(namespace, &[Capability::CsiRegisterPlugin])?;
+            caller.require(namespace, &[NamespaceCapability::CsiRegisterPlugin])?;
         }
         for (name, volume) in group.volumes.iter().flatten() {
             if volume.create.is_some() {
-                let needed: AnyOfCapabilities =
-                    if volume.is_csi() { &[Capability::CsiWriteVolume] } else { &[Capability::HostVolumeCreate] };
+                let needed: AnyOfCapabilities = if volume.is_csi() {
+                    &[NamespaceCapability::CsiWriteVolume]
+                } else {
+                    &[NamespaceCapability::HostVolumeCreate]
+                };
                 caller.require(namespace, needed)?;
             }
             if volume.is_csi() {
-                caller.require(namespace, &[Capability::CsiMountVolume])?;
-                if !caller.acl.allows_plugin(Level::Read) {
+                caller.require(namespace, &[NamespaceCapability::CsiMountVolume])?;
+                if !caller.acl.allows_plugin(AccessLevel::Read) {
                     return Err(denied("plugin { policy = \"read\" }"));
                 }
             } else {

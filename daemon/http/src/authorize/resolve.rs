@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use nomadd_acl::AclCache;
-use nomadd_model::{DataKey, Grant, Redacted, TokenRefusal};
+use nomadd_model::{Grant, Redacted, SubscriptionKey, TokenRefusal};
 use tokio::time::timeout;
 
 use crate::app::App;
@@ -28,7 +28,7 @@ pub struct Authorizer {
 }
 
 /// The grant of a secret that is valid now, whether ACLs are on or not.
-pub(crate) async fn resolve(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
+pub(crate) async fn resolve_valid_token(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
     let grant = match &app.server {
         _ if secret.len() > MAX_SECRET_LENGTH => Arc::new(Grant::refused(TokenRefusal::Invalid)),
         Some(server) => {
@@ -54,11 +54,12 @@ async fn subscribe(app: &App, secret: &str) -> Result<Arc<Grant>, ApiError> {
     let unavailable = |cause: &dyn std::fmt::Display| {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot check the token: {cause}; try again"))
     };
-    let key = DataKey::Token { secret: Redacted(secret.to_owned()) };
+    let key = SubscriptionKey::Token { secret: Redacted(secret.to_owned()) };
     let mut watch = app.client()?.catalog().watch_on_demand(key).map_err(|error| unavailable(&error))?;
-    let value = timeout(RESOLVE_TIMEOUT, watch.value()).await.map_err(|_| unavailable(&"no server responded"))?;
+    let value =
+        timeout(RESOLVE_TIMEOUT, watch.wait_for_value()).await.map_err(|_| unavailable(&"no server responded"))?;
     let is_unknown = value.grant.as_ref().is_some_and(|grant| grant.refusal == Some(TokenRefusal::NotFound));
     let replicated = is_unknown && timeout(REPLICATION_GRACE, watch.changed()).await.is_ok();
-    let value = if replicated { watch.value().await } else { value };
+    let value = if replicated { watch.wait_for_value().await } else { value };
     value.grant.clone().ok_or_else(|| unavailable(&"the servers run a release without ACLs"))
 }

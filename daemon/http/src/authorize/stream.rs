@@ -9,7 +9,7 @@ use axum::http::Response;
 use futures_util::{StreamExt as _, stream};
 use hyper::body::Body as _;
 
-use super::{Authorization, RequestedObject, authenticate, decide};
+use super::{Authorization, RequestedObject, authenticate, check_access};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::route::Access;
@@ -20,14 +20,19 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The permission of a request that is still open.
 pub(crate) struct PermissionGuard {
     app: App,
-    rule: Access,
+    required_access: Access,
     requested_object: RequestedObject,
     caller: Authorization,
 }
 
 impl PermissionGuard {
-    pub(super) fn new(app: &App, rule: Access, requested_object: RequestedObject, caller: &Authorization) -> Self {
-        Self { app: app.clone(), rule, requested_object, caller: caller.clone() }
+    pub(super) fn new(
+        app: &App,
+        required_access: Access,
+        requested_object: RequestedObject,
+        caller: &Authorization,
+    ) -> Self {
+        Self { app: app.clone(), required_access, requested_object, caller: caller.clone() }
     }
 
     /// Checks the permission again.
@@ -36,12 +41,12 @@ impl PermissionGuard {
         if Arc::ptr_eq(&current.grant, &self.caller.grant) || current.grant == self.caller.grant {
             return Ok(());
         }
-        match self.rule {
+        match self.required_access {
             // These handlers check each item themselves, with the ACL rules that the request started with.
-            Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
+            Access::FilteredPerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
                 Err(ApiError::forbidden("Permission denied: the token's policies have changed; repeat the request"))
             }
-            rule => decide(rule, &self.requested_object, &current),
+            required_access => check_access(required_access, &self.requested_object, &current),
         }
     }
 
@@ -56,7 +61,7 @@ impl PermissionGuard {
     }
 
     /// Aborts a streamed body when the permission is revoked, so that the reader sees an error and not a normal end.
-    pub(crate) fn protect(self, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn abort_on_revocation(self, response: Response<Body>) -> Response<Body> {
         if response.body().size_hint().exact().is_some() {
             return response;
         }

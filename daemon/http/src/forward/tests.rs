@@ -34,10 +34,10 @@ impl AgentHandle for MockAgentHandle {
     fn started_at(&self) -> Time {
         Time(0)
     }
-    fn prometheus(&self, _: &[Gauge]) -> String {
+    fn prometheus_text(&self, _: &[Gauge]) -> String {
         String::new()
     }
-    fn metrics(&self, _: &[Gauge]) -> MetricsSummary {
+    fn metrics_summary(&self, _: &[Gauge]) -> MetricsSummary {
         MetricsSummary::default()
     }
 }
@@ -48,7 +48,7 @@ struct SingleServerForwarder {
     open_attempts: std::sync::atomic::AtomicUsize,
     failed_attempts: usize,
     /// Whether the server exits on the next request.
-    exits_next: std::sync::atomic::AtomicBool,
+    exits_on_next_request: std::sync::atomic::AtomicBool,
 }
 
 #[async_trait]
@@ -56,28 +56,32 @@ impl Forwarder for SingleServerForwarder {
     fn role(&self) -> AgentRole {
         AgentRole::Client
     }
-    fn leader(&self) -> Result<Peer, ForwardError> {
+    fn leader(&self) -> Result<ForwardTarget, ForwardError> {
         self.any_server()
     }
-    fn any_server(&self) -> Result<Peer, ForwardError> {
-        Ok(Peer::Server("a:1".to_owned()))
+    fn any_server(&self) -> Result<ForwardTarget, ForwardError> {
+        Ok(ForwardTarget::Server("a:1".to_owned()))
     }
-    fn server(&self, name: &str) -> Result<Peer, ForwardError> {
+    fn server(&self, name: &str) -> Result<ForwardTarget, ForwardError> {
         Err(ForwardError::UnknownServer(name.to_owned()))
     }
-    fn region(&self, name: &str) -> Result<Peer, ForwardError> {
-        if name == "eu" { Ok(Peer::Region(name.to_owned(), "b:1".to_owned())) } else { Err(ForwardError::NoRegion) }
+    fn region(&self, name: &str) -> Result<ForwardTarget, ForwardError> {
+        if name == "eu" {
+            Ok(ForwardTarget::Region(name.to_owned(), "b:1".to_owned()))
+        } else {
+            Err(ForwardError::NoRegion)
+        }
     }
-    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
+    async fn node(&self, id: NodeId) -> Result<ForwardTarget, ForwardError> {
         Err(ForwardError::NoNode(id.to_string()))
     }
-    async fn open(&self, _: &Peer) -> Result<Tunnel, ForwardError> {
+    async fn open(&self, _: &ForwardTarget) -> Result<Tunnel, ForwardError> {
         let earlier_attempts = self.open_attempts.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         if earlier_attempts < self.failed_attempts {
             return Err(ForwardError::Unreachable("a:1".to_owned()));
         }
         let (client_end, mut server_end) = tokio::io::duplex(64 << 10);
-        let exits_next = self.exits_next.swap(false, std::sync::atomic::Ordering::Relaxed);
+        let exits_next = self.exits_on_next_request.swap(false, std::sync::atomic::Ordering::Relaxed);
         tokio::spawn(async move {
             if exits_next {
                 server_end.read_u8().await.unwrap();
@@ -125,9 +129,12 @@ async fn serve(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
 }
 
 fn client_agent(failed_attempts: usize) -> (App, Arc<SingleServerForwarder>) {
-    let forwarder =
-        Arc::new(SingleServerForwarder { open_attempts: 0.into(), failed_attempts, exits_next: false.into() });
-    let runtime = Runtime::real(1);
+    let forwarder = Arc::new(SingleServerForwarder {
+        open_attempts: 0.into(),
+        failed_attempts,
+        exits_on_next_request: false.into(),
+    });
+    let runtime = Runtime::with_blocking_threads(1);
     let info = AgentInfo {
         region: "global".to_owned(),
         datacenter: "dc1".to_owned(),
@@ -196,7 +203,7 @@ async fn request_and_response_are_forwarded_unchanged() {
 async fn a_read_is_retried_when_the_server_exits_and_a_write_is_not() {
     for (method, status) in [("GET", 202), ("PUT", 500)] {
         let (app, forwarder) = client_agent(0);
-        forwarder.exits_next.store(true, std::sync::atomic::Ordering::Relaxed);
+        forwarder.exits_on_next_request.store(true, std::sync::atomic::Ordering::Relaxed);
         let head = format!("{method} /v1/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         let response = exchange(&app, &head, b"").await;
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{method}: {response}");
@@ -229,23 +236,23 @@ impl Forwarder for HungLeaderForwarder {
     fn role(&self) -> AgentRole {
         AgentRole::Follower
     }
-    fn leader(&self) -> Result<Peer, ForwardError> {
+    fn leader(&self) -> Result<ForwardTarget, ForwardError> {
         let has_new_leader = self.0.load(std::sync::atomic::Ordering::Relaxed);
-        Ok(Peer::Server(if has_new_leader { "new:1" } else { "old:1" }.to_owned()))
+        Ok(ForwardTarget::Server(if has_new_leader { "new:1" } else { "old:1" }.to_owned()))
     }
-    fn any_server(&self) -> Result<Peer, ForwardError> {
-        Ok(Peer::Local)
+    fn any_server(&self) -> Result<ForwardTarget, ForwardError> {
+        Ok(ForwardTarget::Local)
     }
-    fn server(&self, name: &str) -> Result<Peer, ForwardError> {
+    fn server(&self, name: &str) -> Result<ForwardTarget, ForwardError> {
         Err(ForwardError::UnknownServer(name.to_owned()))
     }
-    fn region(&self, _: &str) -> Result<Peer, ForwardError> {
+    fn region(&self, _: &str) -> Result<ForwardTarget, ForwardError> {
         Err(ForwardError::NoRegion)
     }
-    async fn node(&self, id: NodeId) -> Result<Peer, ForwardError> {
+    async fn node(&self, id: NodeId) -> Result<ForwardTarget, ForwardError> {
         Err(ForwardError::NoNode(id.to_string()))
     }
-    async fn open(&self, _: &Peer) -> Result<Tunnel, ForwardError> {
+    async fn open(&self, _: &ForwardTarget) -> Result<Tunnel, ForwardError> {
         if self.0.swap(true, std::sync::atomic::Ordering::Relaxed) {
             return std::future::pending().await;
         }

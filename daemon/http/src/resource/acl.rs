@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::index_response;
+use crate::resource::namespaces::empty_write_response;
 use crate::response::{self, ApiResult, QueryMeta};
 use crate::{blocking, forward};
 
@@ -34,8 +34,8 @@ struct WriteRequest<'a> {
 impl<'a> WriteRequest<'a> {
     async fn from_request(app: &'a App, mut req: ApiRequest) -> Result<Self, ApiError> {
         let server = app.server()?;
-        acl::require_enabled(server)?;
-        if !req.is_put() && req.method != Method::DELETE {
+        acl::require_acls_enabled(server)?;
+        if !req.is_put_or_post() && req.method != Method::DELETE {
             return Err(ApiError::method_not_allowed());
         }
         let body = req.bytes().await?;
@@ -62,7 +62,7 @@ impl<'a> WriteRequest<'a> {
     /// Responds with the written object.
     async fn respond<T: Serialize>(self, result: Result<(u64, T), EndpointError>) -> ApiResult {
         match result {
-            Ok((index, body)) => response::for_write(&self.req, index, &body),
+            Ok((index, body)) => response::write_response(&self.req, index, &body),
             Err(error) => self.forward_or_fail(error).await,
         }
     }
@@ -70,7 +70,7 @@ impl<'a> WriteRequest<'a> {
     /// Responds with only the index.
     async fn respond_with_index(self, result: Result<u64, EndpointError>) -> ApiResult {
         match result {
-            Ok(index) => Ok(index_response(index)),
+            Ok(index) => Ok(empty_write_response(index)),
             Err(error) => self.forward_or_fail(error).await,
         }
     }
@@ -97,13 +97,13 @@ async fn wait_and_read(
     req: &ApiRequest,
     tables: &'static [Table],
 ) -> Result<(QueryMeta, Arc<State>), ApiError> {
-    acl::require_enabled(app.server()?)?;
+    acl::require_acls_enabled(app.server()?)?;
     req.require_get()?;
     blocking::wait_for_change(app, req, tables).await
 }
 
 /// Rejects a path whose last segment is empty, with Nomad's `message`.
-fn require_segment(segment: Option<&str>, message: &str) -> Result<(), ApiError> {
+fn require_path_segment(segment: Option<&str>, message: &str) -> Result<(), ApiError> {
     if segment == Some("") { Err(ApiError::bad_request(message)) } else { Ok(()) }
 }
 
@@ -117,7 +117,7 @@ fn to_json_without(object: &impl Serialize, fields: &[&str]) -> Value {
 }
 
 /// The ID of a role or a binding rule in a path.
-fn object_id(id: &str, kind: &str) -> Result<ObjectId, ApiError> {
+fn parse_object_id(id: &str, kind: &str) -> Result<ObjectId, ApiError> {
     id.parse()
         .ok()
         .filter(|id: &ObjectId| id.is_some())
@@ -126,7 +126,7 @@ fn object_id(id: &str, kind: &str) -> Result<ObjectId, ApiError> {
 
 /// Fills in a missing ID from the path, and rejects an ID that differs from it.
 fn apply_path_id(body_id: &mut ObjectId, path_id: Option<&str>, kind: &str) -> Result<(), ApiError> {
-    let Some(id) = path_id.map(|id| object_id(id, kind)).transpose()? else { return Ok(()) };
+    let Some(id) = path_id.map(|id| parse_object_id(id, kind)).transpose()? else { return Ok(()) };
     if body_id.is_some() && *body_id != id {
         return Err(ApiError::bad_request(format!("ACL {kind} ID does not match request path")));
     }

@@ -88,7 +88,7 @@ pub async fn members(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `/v1/agent/servers`: reads or sets the client's server list.
 pub async fn servers(app: &App, req: ApiRequest) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         app.client()?;
         let addresses: Vec<String> =
             req.parameters.iter().filter(|(key, _)| key == "address").map(|(_, value)| value.clone()).collect();
@@ -148,7 +148,7 @@ pub async fn keyring(app: &App, mut req: ApiRequest, operation: &str) -> ApiResu
             _ => return Err(ApiError::unknown_path()),
         };
         let is_delete = req.method == axum::http::Method::DELETE;
-        if !(req.is_put() || (is_delete && change == KeyringChange::Remove)) {
+        if !(req.is_put_or_post() || (is_delete && change == KeyringChange::Remove)) {
             return Err(ApiError::method_not_allowed());
         }
         let request: serde_json::Value = req.json().await?;
@@ -188,7 +188,7 @@ struct SchedulerWorkersRequest {
 /// `/v1/agent/schedulers/config`: reads or sets this server's scheduler workers. A change lasts until the agent restarts.
 pub async fn scheduler_workers(app: &App, mut req: ApiRequest) -> ApiResult {
     let server = app.server()?;
-    let config = if req.is_put() {
+    let config = if req.is_put_or_post() {
         let request: SchedulerWorkersRequest = req.json().await?;
         server.set_worker_config(request.num_schedulers, request.enabled_schedulers.unwrap_or_default())?
     } else {

@@ -24,7 +24,7 @@ use crate::{ids, view};
 const STREAMING_THRESHOLD: usize = 2_000;
 
 /// The optional parts of allocation stubs that the request asks for.
-pub fn requested_parts(req: &ApiRequest) -> Result<AllocationParts, ApiError> {
+pub fn requested_stub_parts(req: &ApiRequest) -> Result<AllocationParts, ApiError> {
     let task_states = if req.parameter("task_states").is_some() { req.flag("task_states")? } else { true };
     Ok(AllocationParts { resources: req.flag("resources")?, task_states })
 }
@@ -37,7 +37,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         prefix: ids::parse_prefix(req.parameter_or_empty("prefix"), "alloc")?,
         namespace_filter: req.namespace_filter(),
     };
-    let parts = requested_parts(&req)?;
+    let parts = requested_stub_parts(&req)?;
     if app.server()?.state().allocation_count() > STREAMING_THRESHOLD {
         let format = Format::from_pretty(req.flag("pretty")?);
         let (mut meta, state) = blocking::wait_for_change(app, &req, &[Table::Allocations]).await?;
@@ -49,9 +49,12 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
             (state, selection)
         });
         let (state, selection) = scan.await.map_err(ApiError::internal)?;
-        let Selection { sort_keys, next_token } = selection?;
+        let SortedPageKeys { sort_keys, next_token } = selection?;
         meta.next_token = next_token;
-        return response::for_read_bytes(&meta, stream_stubs(&app.runtime.tasks, state, sort_keys, format, parts));
+        return response::query_response_from_body(
+            &meta,
+            stream_stubs(&app.runtime.tasks, state, sort_keys, format, parts),
+        );
     }
     blocking::list(app, &req, "allocations", &[Table::Allocations], |state| {
         let (sort_keys, next_token) = selector.select(state)?;
@@ -87,12 +90,12 @@ type SortKey = (u64, AllocationId);
 
 /// The sorted keys of a long list, and the token of the next page.
 #[derive(Clone, Debug)]
-pub struct Selection {
+pub struct SortedPageKeys {
     sort_keys: Arc<Vec<SortKey>>,
     next_token: Option<String>,
 }
 
-impl Cacheable for Selection {
+impl Cacheable for SortedPageKeys {
     // Enough for a million allocations.
     const MAX_ENTRY_BYTES: usize = 32 << 20;
     const MAX_TOTAL_BYTES: usize = 32 << 20;
@@ -105,16 +108,16 @@ impl Selector {
     /// Selects the page through the cache, once per `key` and index.
     fn select_cached(
         &self,
-        cache: &IndexedCache<Selection>,
+        cache: &IndexedCache<SortedPageKeys>,
         key: &str,
         index: u64,
         state: &State,
-    ) -> Result<Selection, ApiError> {
+    ) -> Result<SortedPageKeys, ApiError> {
         cache.get_or_build(key, index, |_| {
             let (mut ids, next_token) = self.select(state)?;
             // The vector has capacity for all allocations, and is about to be cached.
             ids.shrink_to_fit();
-            Ok(Selection { sort_keys: Arc::new(ids), next_token })
+            Ok(SortedPageKeys { sort_keys: Arc::new(ids), next_token })
         })
     }
 
@@ -162,7 +165,11 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("alloc not found").with_meta(&meta))?)
+    response::query_response(
+        &req,
+        &meta,
+        &found.ok_or_else(|| ApiError::not_found("alloc not found").with_meta(&meta))?,
+    )
 }
 
 /// `PUT /v1/allocation/ID/stop`.
@@ -172,7 +179,7 @@ pub async fn stop(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let options =
         StopOptions { no_shutdown_delay: req.flag("no_shutdown_delay")?, reschedule: req.flag("reschedule")? };
     let (index, result) = allocations::stop(app.server()?, &app.caller(&req)?, id, options).await?;
-    response::for_write_with_index(&req, index, &result)
+    response::write_response_with_index(&req, index, &result)
 }
 
 /// `GET /v1/allocation/ID/checks`: the results are on the allocation's node.

@@ -49,12 +49,12 @@ fn require_local_node_id(app: &App, id: &str) -> Result<(), ApiError> {
 pub async fn host_stats(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     require_local_node(app, &req)?;
-    response::json(&req, &app.client()?.stats().await)
+    response::json(&req, &app.client()?.host_stats().await)
 }
 
 /// `PUT /v1/client/gc`.
 pub async fn collect_garbage(app: &App, req: ApiRequest) -> ApiResult {
-    if !req.is_get() && !req.is_put() {
+    if !req.is_get() && !req.is_put_or_post() {
         return Err(ApiError::method_not_allowed());
     }
     require_local_node(app, &req)?;
@@ -156,7 +156,7 @@ pub async fn signal(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
 
 /// `PUT /v1/client/allocation/ID/gc`.
 pub async fn collect_allocation(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    if !req.is_get() && !req.is_put() {
+    if !req.is_get() && !req.is_put_or_post() {
         return Err(ApiError::method_not_allowed());
     }
     let id = parse_allocation_id(app, &req, id)?;

@@ -54,7 +54,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         })
     })
     .await?;
-    response::for_read(
+    response::query_response(
         &req,
         &meta,
         &*found.ok_or_else(|| ApiError::not_found("deployment not found").with_meta(&meta))?,
@@ -65,7 +65,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let id: DeploymentId = ids::parse(id, "deployment")?;
-    let parts = super::allocations::requested_parts(&req)?;
+    let parts = super::allocations::requested_stub_parts(&req)?;
     let (meta, stubs) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
         let stubs: Vec<_> = state
             .allocations_by_deployment(id)
@@ -75,7 +75,7 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
     })
     .await?;
-    response::for_read(&req, &meta, &stubs)
+    response::query_response(&req, &meta, &stubs)
 }
 
 /// `PUT /v1/deployment/{fail,pause,promote,…}/ID`.
@@ -112,7 +112,7 @@ pub async fn apply_action(app: &App, mut req: ApiRequest, action: &str, id: &str
         }
         _ => return Err(ApiError::unknown_path()),
     };
-    response::for_write_with_index(&req, index, &result)
+    response::write_response_with_index(&req, index, &result)
 }
 
 /// Reads the request body, and rejects one whose `DeploymentID` is not the deployment in the path.

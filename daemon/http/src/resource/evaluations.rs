@@ -18,7 +18,7 @@ pub async fn list_or_delete(app: &App, mut req: ApiRequest) -> ApiResult {
         let request: EvalDeleteRequest = req.json().await?;
         let ids = select_for_deletion(&app.server()?.state(), &req.namespace(), &request)?;
         let (index, result) = evaluations::delete(app.server()?, &app.caller(&req)?, &ids).await?;
-        return response::for_write(&req, index, &result);
+        return response::write_response(&req, index, &result);
     }
     list(app, req).await
 }
@@ -105,7 +105,7 @@ pub async fn count(app: &App, req: ApiRequest) -> ApiResult {
         Ok((state.table_index(Table::Evaluations), count))
     })
     .await?;
-    response::for_read_with_meta(&req, &meta, &EvalCountResponse { count })
+    response::query_response_with_meta(&req, &meta, &EvalCountResponse { count })
 }
 
 /// `GET /v1/evaluation/ID`.
@@ -123,7 +123,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((evaluation.modify_index, Some(value)))
     })
     .await?;
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").with_meta(&meta))?)
+    response::query_response(&req, &meta, &found.ok_or_else(|| ApiError::not_found("eval not found").with_meta(&meta))?)
 }
 
 /// The evaluations linked to this one, directly or transitively. The search is bounded by the job's evaluations.
@@ -170,7 +170,7 @@ fn stub(evaluation: &Evaluation) -> nomadd_model::EvaluationStub {
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let id: EvaluationId = ids::parse(id, "eval")?;
-    let parts = super::allocations::requested_parts(&req)?;
+    let parts = super::allocations::requested_stub_parts(&req)?;
     let (meta, stubs) = blocking::query(app, &req, &[WatchKey::Table(Table::Allocations)], |state| {
         let stubs: Vec<_> = state
             .allocations_by_evaluation(id)
@@ -180,7 +180,7 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
     })
     .await?;
-    response::for_read(&req, &meta, &stubs)
+    response::query_response(&req, &meta, &stubs)
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use nomadd_acl::{Acl, Capability, Level, VariableCapability};
-use nomadd_server::events::{Filter, Subscription};
-use nomadd_state::{Event, Payload, Topic};
+use nomadd_acl::{AccessLevel, Acl, NamespaceCapability, VariableCapability};
+use nomadd_server::events::{EventFilter, Subscription};
+use nomadd_state::{Event, EventPayload, Topic};
 use serde_json::json;
 
 use crate::app::App;
@@ -57,7 +57,7 @@ pub async fn stream(app: &App, req: ApiRequest) -> ApiResult {
         return Err(ApiError::bad_request(format!("Invalid topic query: more than {MAX_TOPICS} topics")));
     }
     require_topics(&req, &topics)?;
-    let filter = Filter::new(topics, &req.namespace());
+    let filter = EventFilter::new(topics, &req.namespace());
     let subscription = app.server()?.events().subscribe(filter, start_index);
     let acl = Arc::clone(&req.authorization.acl);
     let lines = stream::unfold((subscription, acl, StreamState::Start), |(mut subscription, acl, state)| async move {
@@ -95,12 +95,12 @@ fn allows_topic(acl: &Acl, topic: Topic, namespace: &str) -> bool {
     };
     match topic {
         Topic::Job | Topic::Allocation | Topic::Evaluation | Topic::Deployment | Topic::Service => {
-            has_capability(Capability::ReadJob)
+            has_capability(NamespaceCapability::ReadJob)
         }
-        Topic::CsiVolume => has_capability(Capability::CsiReadVolume),
-        Topic::HostVolume => has_capability(Capability::HostVolumeRead),
+        Topic::CsiVolume => has_capability(NamespaceCapability::CsiReadVolume),
+        Topic::HostVolume => has_capability(NamespaceCapability::HostVolumeRead),
         Topic::Variable => acl.allows_any_variable(namespace),
-        Topic::Node => acl.allows_node(Level::Read),
+        Topic::Node => acl.allows_node(AccessLevel::Read),
         Topic::NodePool
         | Topic::AclPolicy
         | Topic::AclRole
@@ -114,7 +114,7 @@ fn is_visible(acl: &Acl, event: &Event) -> bool {
     match &event.payload {
         // Without the object, its namespace is unknown.
         None => acl.is_management(),
-        Some(Payload::Variable { meta, .. }) => {
+        Some(EventPayload::Variable { meta, .. }) => {
             acl.allows_variable(&meta.namespace, &meta.path, VariableCapability::List)
         }
         Some(_) => allows_topic(acl, event.topic(), event.namespace()),
@@ -140,13 +140,13 @@ fn heartbeat() -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use nomadd_server::events::Events;
+    use nomadd_server::events::EventBuffer;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_stream_sends_heartbeats() {
-        let mut subscription = Events::default().subscribe(Filter::new([], "*"), 0);
+        let mut subscription = EventBuffer::default().subscribe(EventFilter::new([], "*"), 0);
         let (line, state) = next_line(&mut subscription, &Acl::management()).await;
         assert!(line == "{}\n" && matches!(state, StreamState::Streaming), "{line:?}");
     }

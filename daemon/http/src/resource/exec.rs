@@ -39,7 +39,7 @@ api_struct! {
     /// A frame in either direction.
     pub struct Frame {
         pub stdin: Option<Chunk> = "stdin" [omit_empty],
-        pub tty_size: Option<Size> = "tty_size" [omit_empty],
+        pub tty_size: Option<TtySize> = "tty_size" [omit_empty],
         pub stdout: Option<Chunk> = "stdout" [omit_empty],
         pub stderr: Option<Chunk> = "stderr" [omit_empty],
         pub exited: bool = "exited" [omit_empty],
@@ -51,7 +51,7 @@ api_struct! {
         pub close: bool = "close" [omit_empty],
     }
     /// The size of the client's terminal.
-    pub struct Size {
+    pub struct TtySize {
         pub height: u64 = "height" [omit_empty],
         pub width: u64 = "width" [omit_empty],
     }
@@ -76,7 +76,7 @@ pub async fn action(app: &App, req: ApiRequest, job: &str) -> ApiResult {
         if client.allocation(id).is_some_and(|local_allocation| local_allocation.allocation.job_id != job.as_str()) {
             return Err(ApiError::bad_request(format!("job {job} does not have allocation {id}")));
         }
-        client.action(id, task, &name).map_err(ApiError::bad_request)
+        client.action_command(id, task, &name).map_err(ApiError::bad_request)
     })
     .await
 }
@@ -298,7 +298,7 @@ async fn forward_input(
             Ok(None) => continue,
             Err(reason) => return reason,
         };
-        if let Some(Size { height, width }) = frame.tty_size {
+        if let Some(TtySize { height, width }) = frame.tty_size {
             let to_u16 = |length: u64| u16::try_from(length).unwrap_or(u16::MAX);
             // The command may have exited meanwhile.
             let _ignored = control.resize(TerminalSize { rows: to_u16(height), columns: to_u16(width) });

@@ -85,7 +85,7 @@ pub async fn snapshot(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     app.check_region(req.parameter_or_empty("region"))?;
     let unknown = || ApiError::unknown_allocation(id);
-    let chunks = match app.client_for_allocation(id)?.snapshot(id.parse().map_err(|_| unknown())?).await {
+    let chunks = match app.client_for_allocation(id)?.ephemeral_disk_archive(id.parse().map_err(|_| unknown())?).await {
         Ok(chunks) => chunks,
         Err(FsError::HeldByPredecessor(holder)) => return redirect_to(holder),
         Err(_) => return Err(unknown()),

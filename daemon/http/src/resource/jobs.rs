@@ -4,7 +4,7 @@ mod read;
 mod statuses;
 mod write;
 
-use nomadd_acl::Capability;
+use nomadd_acl::NamespaceCapability;
 use nomadd_jobspec::{Dialect, Options, Source, Variables};
 use nomadd_model::{JobRegisterRequest, JobValidateRequest, JobsParseRequest, SharedStr};
 use nomadd_server::jobs;
@@ -22,9 +22,10 @@ use crate::{forward, view};
 pub use read::{
     actions, allocations, dependencies, deployment, deployments, evaluations, explain, submission, summary, versions,
 };
-pub use statuses::{Page, statuses};
+pub use statuses::{JobStatusPage, statuses};
 pub use write::{
-    dispatch, dispatch_payload, evaluate, handle, periodic_force, plan, revert, scale, set_stable, tag_version,
+    dispatch, dispatch_payload, evaluate, periodic_force, plan, read_register_or_stop, revert, scale, set_stable,
+    tag_version,
 };
 
 /// The largest job file that the server parses, in bytes.
@@ -32,7 +33,7 @@ const MAX_SOURCE_BYTES: usize = 1_000_000;
 
 /// `/v1/jobs`: list and register.
 pub async fn list_or_register(app: &App, req: ApiRequest) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return register(app, req, None).await;
     }
     req.require_get()?;
@@ -44,7 +45,7 @@ async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
     let (namespace_filter, prefix, include_job_meta) =
         (req.namespace_filter(), req.parameter_or_empty("prefix").to_owned(), req.flag("meta")?);
-    blocking::list(app, &req, "jobs", &[Table::Jobs, Table::Summaries], |state| {
+    blocking::list(app, &req, "jobs", &[Table::Jobs, Table::JobSummaries], |state| {
         let visible = state
             .jobs()
             .filter(|job| namespace_filter.includes(&job.namespace))
@@ -79,10 +80,10 @@ async fn register(app: &App, mut req: ApiRequest, id: Option<&str>) -> ApiResult
         return Err(ApiError::bad_request("Job ID hasn't been provided"));
     }
     set_namespace(&req, &request.namespace, job);
-    authorize_job(&req.authorization, job, &[Capability::RegisterJob])?;
+    authorize_job(&req.authorization, job, &[NamespaceCapability::RegisterJob])?;
     app.check_region(job.region.as_deref().filter(|region| *region != "global").unwrap_or_default())?;
     let (index, result) = jobs::register(app.server()?, &caller, request).await?;
-    response::for_write_with_meta(&req, index, &result)
+    response::write_response_with_meta(&req, index, &result)
 }
 
 /// The job's region, if it is another region and the request does not name one.
@@ -138,7 +139,7 @@ pub async fn validate(app: &App, mut req: ApiRequest) -> ApiResult {
     let mut request: JobValidateRequest = req.json().await?;
     let job = request.job.as_mut().ok_or_else(|| ApiError::bad_request("Job must be specified"))?;
     set_namespace(&req, &request.namespace, job);
-    req.authorization.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
+    req.authorization.require(job.namespace.as_deref().unwrap_or_default(), &[NamespaceCapability::ReadJob])?;
     let result = jobs::validate(app.server()?, &caller, request)?;
     response::json(&req, &result)
 }

@@ -7,8 +7,8 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use nomadd_client::fs::Stream;
-use nomadd_client::journal::{FollowMode, JournalError, Lines, Query};
+use nomadd_client::fs::OutputStream;
+use nomadd_client::journal::{FollowMode, JournalError, JournalReader, Query};
 use nomadd_model::{JournalLine, Time};
 use regex::{Regex, RegexBuilder};
 use serde_json::json;
@@ -33,7 +33,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 
 /// An open stream. Dropping it frees its slot.
 struct Reader {
-    lines: Lines,
+    lines: JournalReader,
     pattern: Option<Regex>,
     _slot: SemaphorePermit<'static>,
 }
@@ -51,12 +51,12 @@ pub async fn lines(app: &App, req: ApiRequest) -> ApiResult {
         task: non_empty("task"),
         stream: match req.parameter_or_empty("type") {
             "" => None,
-            "stdout" => Some(Stream::Stdout),
-            "stderr" => Some(Stream::Stderr),
+            "stdout" => Some(OutputStream::Stdout),
+            "stderr" => Some(OutputStream::Stderr),
             _ => return Err(ApiError::bad_request("must provide log type (stdout/stderr), or none for both")),
         },
-        since: req.number("since")?.map(Time),
-        until: req.number("until")?.map(Time),
+        since: req.numeric_parameter("since")?.map(Time),
+        until: req.numeric_parameter("until")?.map(Time),
         follow: if req.flag("follow")? { FollowMode::Follow } else { FollowMode::StopAtEnd },
     };
     let pattern = non_empty("grep").map(|text| compile_pattern(&text)).transpose()?;

@@ -21,7 +21,7 @@ pub async fn rotate(app: &App, req: ApiRequest) -> ApiResult {
     }
     let rotation = if req.flag("full")? { Rotation::Full } else { Rotation::NewKey };
     let (index, key) = keyring::rotate(app.server()?, &app.caller(&req)?, rotation).await?;
-    response::for_write_with_index(&req, index, &json!({ "Key": key }))
+    response::write_response_with_index(&req, index, &json!({ "Key": key }))
 }
 
 /// `DELETE /v1/operator/keyring/key/ID`.
@@ -31,7 +31,7 @@ pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     }
     let id: KeyId = id.parse().map_err(|_| ApiError::not_found("root key not found"))?;
     let index = keyring::delete(app.server()?, &app.caller(&req)?, id).await?;
-    response::for_write_with_index(&req, index, &json!({}))
+    response::write_response_with_index(&req, index, &json!({}))
 }
 
 /// `GET /v1/operator/keyring/export`: the root keys, unencrypted.
@@ -48,5 +48,5 @@ pub async fn import(app: &App, mut req: ApiRequest) -> ApiResult {
         ApiError::bad_request("the body is not a list of root keys: send what `operator root keyring export` wrote")
     })?;
     let index = keyring::import(app.server()?, &app.caller(&req)?, keys).await?;
-    response::for_write_with_index(&req, index, &json!({}))
+    response::write_response_with_index(&req, index, &json!({}))
 }

@@ -1,7 +1,7 @@
 //! The KV store, with the parameters and responses of Consul's `/v1/kv`.
 
 use axum::http::{HeaderValue, Method, StatusCode};
-use nomadd_acl::Level;
+use nomadd_acl::AccessLevel;
 use nomadd_model::{Bytes, KvOperation, KvWrite, MAX_KV_VALUE_BYTES, Redacted};
 use nomadd_server::kv;
 use nomadd_state::Table;
@@ -21,7 +21,7 @@ pub async fn handle(app: &App, req: ApiRequest, key: &str) -> ApiResult {
     if req.is_get() { read(app, req, key).await } else { write(app, req, key).await }
 }
 
-fn require_level(req: &ApiRequest, key: &str, level: Level) -> Result<(), ApiError> {
+fn require_level(req: &ApiRequest, key: &str, level: AccessLevel) -> Result<(), ApiError> {
     match req.authorization.acl.allows_kv(key, level) {
         true => Ok(()),
         false => Err(denied(format_args!("kv {key:?} {{ policy = \"{level}\" }}"))),
@@ -32,12 +32,12 @@ async fn read(app: &App, req: ApiRequest, key: &str) -> ApiResult {
     let (server, acl) = (app.server()?, &req.authorization.acl);
     let (only_keys, recurse) = (req.flag("keys")?, req.flag("recurse")?);
     if !only_keys && !recurse {
-        require_level(&req, key, Level::Read)?;
+        require_level(&req, key, AccessLevel::Read)?;
     }
     let (meta, state) = blocking::wait_for_change(app, &req, &[Table::Kv]).await?;
     let entries = match (only_keys, recurse) {
-        (true, _) => kv::list(server, &state, key, |key| acl.allows_kv(key, Level::List))?,
-        (_, true) => kv::list(server, &state, key, |key| acl.allows_kv(key, Level::Read))?,
+        (true, _) => kv::list(server, &state, key, |key| acl.allows_kv(key, AccessLevel::List))?,
+        (_, true) => kv::list(server, &state, key, |key| acl.allows_kv(key, AccessLevel::Read))?,
         _ => kv::read(server, &state, key)?.into_iter().collect(),
     };
     let mut response = match &entries[..] {
@@ -75,12 +75,12 @@ async fn write(app: &App, mut req: ApiRequest, key: &str) -> ApiResult {
         _ => req.require_put().map(|()| KvOperation::Set)?,
     };
     if operation != KvOperation::DeleteTree {
-        require_level(&req, key, Level::Write)?;
+        require_level(&req, key, AccessLevel::Write)?;
     } else if !req.authorization.acl.allows_kv_tree_write(key) {
         return Err(denied(format_args!("write on every key that starts with {key:?}")));
     }
     let value = Redacted(Bytes(req.bytes_with_limit(MAX_KV_VALUE_BYTES).await?.to_vec()));
-    let (flags, cas) = (req.number("flags")?.unwrap_or(0), req.number("cas")?);
+    let (flags, cas) = (req.numeric_parameter("flags")?.unwrap_or(0), req.numeric_parameter("cas")?);
     let (index, written) = kv::write(app.server()?, KvWrite { operation, key: key.into(), flags, value, cas }).await?;
-    response::for_write(&req, index, &written)
+    response::write_response(&req, index, &written)
 }

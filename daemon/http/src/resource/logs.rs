@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use nomadd_client::fs::{FollowMode, FsError, FsErrorKind, OffsetOrigin, Stream};
+use nomadd_client::fs::{FollowMode, FsError, FsErrorKind, OffsetOrigin, OutputStream};
 use nomadd_model::StreamFrame;
 
 use super::files;
@@ -62,8 +62,8 @@ pub async fn logs(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         task => task,
     };
     let kind = match req.parameter_or_empty("type") {
-        "stdout" => Stream::Stdout,
-        "stderr" => Stream::Stderr,
+        "stdout" => OutputStream::Stdout,
+        "stderr" => OutputStream::Stderr,
         _ => return Err(ApiError::bad_request("must provide log type (stdout/stderr)")),
     };
     let follow = if req.flag("follow")? { FollowMode::WaitForData } else { FollowMode::StopAtEnd };
@@ -81,7 +81,7 @@ fn origin(req: &ApiRequest) -> Result<OffsetOrigin, ApiError> {
 }
 
 fn offset(req: &ApiRequest) -> Result<i64, ApiError> {
-    Ok(req.number("offset")?.unwrap_or(0))
+    Ok(req.numeric_parameter("offset")?.unwrap_or(0))
 }
 
 /// Streams JSON frames, or only their data if `plain`. Reading is driven by the client, so nothing is buffered for a

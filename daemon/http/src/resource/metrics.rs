@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use nomadd_server::{Caller, Server, operator};
 
-use crate::app::{App, Gauge, Labels};
+use crate::app::{App, Gauge, MetricLabels};
 use crate::error::ApiError;
 use crate::request::ApiRequest;
 use crate::response::{self, ApiResult};
 
 /// Builds gauges that share their labels.
-fn gauges<const N: usize>(labels: &Labels, values: [(&'static str, f64); N]) -> [Gauge; N] {
+fn gauges<const N: usize>(labels: &MetricLabels, values: [(&'static str, f64); N]) -> [Gauge; N] {
     values.map(|(name, value)| Gauge { name, labels: Arc::clone(labels), value })
 }
 
@@ -42,7 +42,7 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
     let leader = app.server.clone().filter(Server::is_leader);
     // Metrics are public, so no permissions are checked.
     if let Some(server) = &leader
-        && let Ok(health) = operator::health(server, &Caller::anonymous())
+        && let Ok(health) = operator::autopilot_health(server, &Caller::anonymous())
     {
         samples.extend(servers::sample(&health));
     }
@@ -57,7 +57,7 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
         let text = app
             .runtime
             .blocking_pool
-            .run(move || agent_handle.prometheus(&collect_samples()))
+            .run(move || agent_handle.prometheus_text(&collect_samples()))
             .await
             .map_err(ApiError::internal)?;
         return Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text));
@@ -65,7 +65,7 @@ pub async fn metrics(app: &App, req: ApiRequest) -> ApiResult {
     let summary = app
         .runtime
         .blocking_pool
-        .run(move || agent_handle.metrics(&collect_samples()))
+        .run(move || agent_handle.metrics_summary(&collect_samples()))
         .await
         .map_err(ApiError::internal)?;
     response::json(&req, &summary)

@@ -14,7 +14,7 @@ use crate::response::{self, ApiResult};
 
 /// `/v1/namespaces`: list, and write, because Nomad's clients also send writes to this path.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return write(app, req, None).await;
     }
     req.require_get()?;
@@ -30,18 +30,18 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         Ok((state.table_index(Table::Namespaces), page))
     })
     .await?;
-    response::for_read(&req, &meta, &page)
+    response::query_response(&req, &meta, &page)
 }
 
 /// `/v1/namespace` and `/v1/namespace/NAME`: read, write, delete.
 pub async fn handle(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return write(app, req, name).await;
     }
     let Some(name) = name.filter(|name| !name.is_empty()) else { return Err(ApiError::method_not_allowed()) };
     if req.method == Method::DELETE {
         let index = namespaces::delete(app.server()?, &app.caller(&req)?, vec![name.into()]).await?;
-        return Ok(index_response(index));
+        return Ok(empty_write_response(index));
     }
     req.require_get()?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::Namespaces)], |state| {
@@ -51,7 +51,11 @@ pub async fn handle(app: &App, req: ApiRequest, name: Option<&str>) -> ApiResult
         })
     })
     .await?;
-    response::for_read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("Namespace not found").with_meta(&meta))?)
+    response::query_response(
+        &req,
+        &meta,
+        &*found.ok_or_else(|| ApiError::not_found("Namespace not found").with_meta(&meta))?,
+    )
 }
 
 async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {
@@ -64,11 +68,11 @@ async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult 
         }
         _ => {}
     }
-    Ok(index_response(namespaces::upsert(app.server()?, &caller, vec![namespace]).await?))
+    Ok(empty_write_response(namespaces::upsert(app.server()?, &caller, vec![namespace]).await?))
 }
 
 /// An empty response with the index of the write.
-pub(crate) fn index_response(index: u64) -> Response<Body> {
+pub(crate) fn empty_write_response(index: u64) -> Response<Body> {
     let mut response = response::empty();
     response::set_index_header(&mut response, index);
     response

@@ -1,24 +1,24 @@
 //! Node pools: list, read, write, delete, their nodes and jobs.
 
 use axum::http::Method;
-use nomadd_acl::{Capability, Level, PoolCapability};
+use nomadd_acl::{AccessLevel, NamespaceCapability, PoolCapability};
 use nomadd_model::{NodeId, NodePool, SharedStr};
 use nomadd_server::node_pools;
 use nomadd_state::{Table, WatchKey};
 
 use crate::app::App;
-use crate::authorize::{NamespaceFilter, RequestedObject, decide};
+use crate::authorize::{NamespaceFilter, RequestedObject, check_access};
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::index_response;
+use crate::resource::namespaces::empty_write_response;
 use crate::response::{self, ApiResult};
 use crate::route::Access;
 use crate::{blocking, view};
 
 /// `/v1/node/pools`: list, and write.
 pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return write(app, req, None).await;
     }
     req.require_get()?;
@@ -40,17 +40,17 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
     })
     .await?;
     meta.next_token = next_token;
-    response::for_read(&req, &meta, &page)
+    response::query_response(&req, &meta, &page)
 }
 
 /// `/v1/node/pool/NAME`: read, write, delete.
 pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return write(app, req, Some(name)).await;
     }
     if req.method == Method::DELETE {
         let index = node_pools::delete(app.server()?, &app.caller(&req)?, vec![name.into()]).await?;
-        return Ok(index_response(index));
+        return Ok(empty_write_response(index));
     }
     req.require_get()?;
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::NodePools)], |state| {
@@ -60,7 +60,11 @@ pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
         })
     })
     .await?;
-    response::for_read(&req, &meta, &*found.ok_or_else(|| ApiError::not_found("node pool not found").with_meta(&meta))?)
+    response::query_response(
+        &req,
+        &meta,
+        &*found.ok_or_else(|| ApiError::not_found("node pool not found").with_meta(&meta))?,
+    )
 }
 
 async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult {
@@ -78,12 +82,12 @@ async fn write(app: &App, mut req: ApiRequest, name: Option<&str>) -> ApiResult 
         }
         _ => {}
     }
-    decide(
+    check_access(
         Access::NodePool(PoolCapability::Write),
         &RequestedObject { name: pool.name.as_str().into(), ..RequestedObject::default() },
         &req.authorization,
     )?;
-    Ok(index_response(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
+    Ok(empty_write_response(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
 }
 
 /// Rejects a pool that does not exist.
@@ -95,10 +99,10 @@ fn require_exists(app: &App, name: &str) -> Result<(), ApiError> {
 /// `GET /v1/node/pool/NAME/nodes`.
 pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     req.require_get()?;
-    decide(Access::Node(Level::Read), &RequestedObject::default(), &req.authorization)?;
+    check_access(Access::Node(AccessLevel::Read), &RequestedObject::default(), &req.authorization)?;
     require_exists(app, name)?;
     let paging = Paging::from_request(&req)?;
-    let (resources, os) = (req.flag("resources")?, req.flag("os")?);
+    let (include_resources, include_os) = (req.flag("resources")?, req.flag("os")?);
     let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::Nodes)], |state| {
         let page = paging.page(
             state.nodes().filter(|node| name == "all" || node.node_pool == name),
@@ -106,13 +110,13 @@ pub async fn nodes(app: &App, req: ApiRequest, name: &str) -> ApiResult {
             |node| node.id.to_string(),
             |token| token.parse::<NodeId>().ok(),
             |paging, node| paging.matches_filter(&***node, nomadd_model::Node::FIELDS),
-            |node| view::node_stub(node, resources, os),
+            |node| view::node_stub(node, include_resources, include_os),
         )?;
         Ok((state.table_index(Table::Nodes), page))
     })
     .await?;
     meta.next_token = next_token;
-    response::for_read(&req, &meta, &page)
+    response::query_response(&req, &meta, &page)
 }
 
 /// `GET /v1/node/pool/NAME/jobs`.
@@ -121,7 +125,7 @@ pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     require_exists(app, name)?;
     let paging = Paging::from_request(&req)?;
     let namespace_filter =
-        NamespaceFilter::new(req.namespace(), Access::List(&[Capability::ReadJob]), &req.authorization);
+        NamespaceFilter::new(req.namespace(), Access::List(&[NamespaceCapability::ReadJob]), &req.authorization);
     let (mut meta, (page, next_token)) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let page = paging.page(
             state.jobs().filter(|job| namespace_filter.includes(&job.namespace) && job.node_pool == name),
@@ -135,5 +139,5 @@ pub async fn jobs(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     })
     .await?;
     meta.next_token = next_token;
-    response::for_read(&req, &meta, &page)
+    response::query_response(&req, &meta, &page)
 }

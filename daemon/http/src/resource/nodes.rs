@@ -1,6 +1,6 @@
 //! Nodes: list, read, their allocations, eligibility, evaluation, purge, drain.
 
-use nomadd_acl::Capability;
+use nomadd_acl::NamespaceCapability;
 use nomadd_model::{NodeId, NodeUpdateDrainRequest, NodeUpdateEligibilityRequest};
 use nomadd_server::nodes;
 use nomadd_state::{Table, WatchKey};
@@ -50,7 +50,7 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     // Secret fields are present but empty.
     value["SecretID"] = "".into();
     value["IdentitySigningKeyID"] = "".into();
-    response::for_read(&req, &meta, &value)
+    response::query_response(&req, &meta, &value)
 }
 
 /// `GET /v1/node/ID/allocations`: full allocations with their jobs.
@@ -59,7 +59,7 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let Some(id) = id.parse::<NodeId>().ok().filter(|_| !id.is_empty()) else {
         // As in Nomad, a malformed ID is a node without allocations.
         let (meta, _) = blocking::wait_for_change(app, &req, &[Table::Allocations]).await?;
-        return response::for_read(&req, &meta, &Vec::<()>::new());
+        return response::query_response(&req, &meta, &Vec::<()>::new());
     };
     let (namespace, is_calling_node) =
         (req.parameter_or_empty("namespace").to_owned(), req.authorization.grant.node == Some(id));
@@ -70,7 +70,7 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             index = index.max(allocation.modify_index);
             let in_namespace = namespace.is_empty() || namespace == "*" || allocation.namespace == namespace.as_str();
             if in_namespace
-                && (is_calling_node || req.authorization.allows(&allocation.namespace, &[Capability::ReadJob]))
+                && (is_calling_node || req.authorization.allows(&allocation.namespace, &[NamespaceCapability::ReadJob]))
             {
                 page.push(view::allocation(state, allocation)?);
             }
@@ -78,7 +78,7 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((if index == 0 { state.table_index(Table::Allocations) } else { index }, page))
     })
     .await?;
-    response::for_read(&req, &meta, &allocations)
+    response::query_response(&req, &meta, &allocations)
 }
 /// `PUT /v1/node/ID/evaluate`.
 pub async fn evaluate(app: &App, req: ApiRequest, id: &str) -> ApiResult {
@@ -89,7 +89,7 @@ pub async fn evaluate(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if let Value::Object(fields) = serde_json::to_value(result).map_err(ApiError::internal)? {
         body.extend(fields);
     }
-    response::for_write_with_meta(&req, index, &body)
+    response::write_response_with_meta(&req, index, &body)
 }
 
 /// `PUT /v1/node/ID/eligibility`.
@@ -98,7 +98,7 @@ pub async fn eligibility(app: &App, mut req: ApiRequest, id: &str) -> ApiResult 
     let id: NodeId = ids::parse(id, "node")?;
     let request: NodeUpdateEligibilityRequest = req.json().await?;
     let (index, result) = nodes::set_eligibility(app.server()?, &app.caller(&req)?, id, &request.eligibility).await?;
-    response::for_write_with_index(&req, index, &result)
+    response::write_response_with_index(&req, index, &result)
 }
 
 /// `PUT /v1/node/ID/drain`.
@@ -107,7 +107,7 @@ pub async fn drain(app: &App, mut req: ApiRequest, id: &str) -> ApiResult {
     let id: NodeId = ids::parse(id, "node")?;
     let request: NodeUpdateDrainRequest = req.json().await?;
     let (index, result) = nodes::drain(app.server()?, &app.caller(&req)?, id, request).await?;
-    response::for_write_with_index(&req, index, &result)
+    response::write_response_with_index(&req, index, &result)
 }
 
 /// `PUT /v1/node/ID/purge`.
@@ -115,5 +115,5 @@ pub async fn purge(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_put()?;
     let id: NodeId = ids::parse(id, "node")?;
     let (index, result) = nodes::purge(app.server()?, &app.caller(&req)?, id).await?;
-    response::for_write_with_index(&req, index, &result)
+    response::write_response_with_index(&req, index, &result)
 }

@@ -19,11 +19,11 @@ use crate::response::{self, ApiResult, QueryMeta};
 pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResult {
     let caller = app.caller(&req)?;
     let server = app.server()?;
-    if req.is_put() {
-        let cas: Option<u64> = req.number("cas")?;
+    if req.is_put_or_post() {
+        let cas: Option<u64> = req.numeric_parameter("cas")?;
         let config: SchedulerConfiguration = req.json().await?;
         let (index, updated) = operator::set_scheduler_configuration(server, &caller, config, cas).await?;
-        return response::for_write(&req, index, &json!({ "Updated": updated, "Index": index }));
+        return response::write_response(&req, index, &json!({ "Updated": updated, "Index": index }));
     }
     req.require_get()?;
     let state = server.state();
@@ -34,7 +34,7 @@ pub async fn scheduler_configuration(app: &App, mut req: ApiRequest) -> ApiResul
         "SchedulerConfig": config, "Index": index, "KnownLeader": meta.known_leader,
         "LastContact": meta.last_contact_nanos(), "NextToken": "",
     });
-    response::for_read(&req, &meta, &body)
+    response::query_response(&req, &meta, &body)
 }
 
 /// Whether this agent simulates the next release, that is, it supports the next command set (the numbered set of Raft
@@ -49,10 +49,10 @@ pub fn simulates_next_release(app: &App) -> bool {
 pub async fn rehearsal(app: &App, mut req: ApiRequest) -> ApiResult {
     let caller = app.caller(&req)?;
     let server = app.server()?;
-    if req.is_put() {
+    if req.is_put_or_post() {
         let note: String = req.json().await?;
         let index = operator::commit_rehearsal(server, &caller, note).await?;
-        return response::for_write(&req, index, &json!({ "Index": index }));
+        return response::write_response(&req, index, &json!({ "Index": index }));
     }
     req.require_get()?;
     let state = server.state();
@@ -103,7 +103,7 @@ pub async fn transfer_leadership(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
     let caller = app.caller(&req)?;
     let server = app.server()?;
-    if req.is_put() {
+    if req.is_put_or_post() {
         let file = archive::receive(app, &mut req).await?;
         let missing_keys = if req.flag("force")? { MissingKeys::Force } else { MissingKeys::Reject };
         let index = operator::restore_snapshot_with(server, &caller, file, missing_keys).await?;
@@ -113,7 +113,7 @@ pub async fn snapshot(app: &App, mut req: ApiRequest) -> ApiResult {
                 report.decrypt_error.map(|reason| format!("root key {} is lost: {reason}", report.meta.key_id))
             })
             .collect();
-        return response::for_write(&req, index, &json!({ "Index": index, "Warnings": warnings }));
+        return response::write_response(&req, index, &json!({ "Index": index, "Warnings": warnings }));
     }
     req.require_get()?;
     let (file, writer) = archive::create_temp_file(app).await?;
@@ -132,19 +132,19 @@ pub async fn keyring(app: &App, req: ApiRequest) -> ApiResult {
     app.check_region(req.parameter_or_empty("region"))?;
     let keys: Vec<_> = keyring::list(server).into_iter().map(|report| report.meta).collect();
     let index = keys.iter().map(|key| key.modify_index).max().unwrap_or(1);
-    response::for_read(&req, &QueryMeta::new(server, &req, index), &keys)
+    response::query_response(&req, &QueryMeta::new(server, &req, index), &keys)
 }
 
 /// `/v1/operator/autopilot/configuration`; `cas=INDEX` sets it only when it has not changed.
 pub async fn autopilot_configuration(app: &App, mut req: ApiRequest) -> ApiResult {
     let (server, caller) = (app.server()?, app.caller(&req)?);
-    if req.is_put() {
-        let cas: Option<u64> = req.number("cas")?;
+    if req.is_put_or_post() {
+        let cas: Option<u64> = req.numeric_parameter("cas")?;
         let body: serde_json::Value = req.json().await?;
         let config = merge_autopilot_config(&body, server.autopilot_settings().into())?;
         let (index, updated) = operator::set_autopilot(server, &caller, config, cas).await?;
         // Nomad returns true for an unconditional write, and for a conditional one whether it was applied.
-        return response::for_write(&req, index, &updated);
+        return response::write_response(&req, index, &updated);
     }
     req.require_get()?;
     let state = server.state();
@@ -201,7 +201,7 @@ pub(super) fn cluster_health(servers: &[operator::ServerHealth]) -> (bool, usize
 pub async fn autopilot_health(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let server = app.server()?;
-    let healths = operator::health(server, &app.caller(&req)?)?;
+    let healths = operator::autopilot_health(server, &app.caller(&req)?)?;
     let (term, started) = (server.raft().stats().term, app.agent_handle.started_at());
     let servers: Vec<_> = healths
         .iter()

@@ -1,6 +1,6 @@
 //! Scaling policies, which are stored inside jobs.
 
-use nomadd_acl::Capability;
+use nomadd_acl::NamespaceCapability;
 use nomadd_model::{Job, ObjectId, ScalingPolicy};
 use nomadd_state::{State, Table, WatchKey};
 use serde_json::json;
@@ -43,7 +43,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         Ok((state.table_index(Table::Jobs), page))
     })
     .await?;
-    response::for_read(&req, &meta, &page)
+    response::query_response(&req, &meta, &page)
 }
 
 /// `GET /v1/scaling/policy/ID`.
@@ -54,7 +54,8 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let (meta, found) = blocking::query(app, &req, &[WatchKey::Table(Table::Jobs)], |state| {
         let found = policies(state).find(|(_, policy)| Some(policy.id) == id);
         if let Some((job, _)) = found {
-            req.authorization.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
+            req.authorization
+                .require(&job.namespace, &[NamespaceCapability::ReadScalingPolicy, NamespaceCapability::ReadJob])?;
         }
         let found = found.map(|(job, policy)| ScalingPolicy {
             create_index: job.create_index,
@@ -66,5 +67,9 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index, found))
     })
     .await?;
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("policy not found").with_meta(&meta))?)
+    response::query_response(
+        &req,
+        &meta,
+        &found.ok_or_else(|| ApiError::not_found("policy not found").with_meta(&meta))?,
+    )
 }

@@ -1,6 +1,6 @@
 //! Search: by ID prefix, and fuzzy by name.
 
-use nomadd_acl::{Acl, Capability, Level, PoolCapability, VariableCapability};
+use nomadd_acl::{AccessLevel, Acl, NamespaceCapability, PoolCapability, VariableCapability};
 use nomadd_model::{FuzzySearchRequest, SearchRequest};
 use nomadd_server::search::{self, SearchObject};
 
@@ -22,7 +22,7 @@ pub async fn prefix(app: &App, mut req: ApiRequest) -> ApiResult {
         app,
         &req,
         state.index(),
-        search::prefix_filtered(&state, &namespace, &request, &|found| is_visible(acl, found))?,
+        search::prefix_among_visible(&state, &namespace, &request, &|found| is_visible(acl, found))?,
     )
 }
 
@@ -46,13 +46,18 @@ pub async fn fuzzy(app: &App, mut req: ApiRequest) -> ApiResult {
 
 /// Rejects a caller who may not read any searchable object.
 fn require_any_read_access(acl: &Acl, namespace: &str) -> Result<(), ApiError> {
-    let in_any_namespace = || Capability::ALL.iter().any(|capability| acl.allows_in_any_namespace(*capability));
+    let in_any_namespace =
+        || NamespaceCapability::ALL.iter().any(|capability| acl.allows_in_any_namespace(*capability));
     let in_namespace = if namespace == "*" {
         in_any_namespace() || acl.allows_any_variable("*")
     } else {
         acl.is_namespace_visible(namespace)
     };
-    match in_namespace || acl.allows_node(Level::Read) || acl.allows_plugin(Level::List) || acl.allows_any_node_pool() {
+    match in_namespace
+        || acl.allows_node(AccessLevel::Read)
+        || acl.allows_plugin(AccessLevel::List)
+        || acl.allows_any_node_pool()
+    {
         true => Ok(()),
         false => Err(denied(format_args!("the capability read-job in namespace {namespace:?}"))),
     }
@@ -60,23 +65,27 @@ fn require_any_read_access(acl: &Acl, namespace: &str) -> Result<(), ApiError> {
 
 /// Each kind of object needs the same permission as its list.
 fn is_visible(acl: &Acl, SearchObject { context, namespace, id }: &SearchObject<'_>) -> bool {
-    let has_any = |capabilities: &[Capability]| {
+    let has_any = |capabilities: &[NamespaceCapability]| {
         capabilities.iter().any(|capability| acl.allows_namespace(namespace, *capability))
     };
     match *context {
-        "nodes" => acl.allows_node(Level::Read),
+        "nodes" => acl.allows_node(AccessLevel::Read),
         "node_pools" => acl.allows_node_pool(id, PoolCapability::Read),
         "namespaces" => acl.is_namespace_visible(id),
-        "plugins" => acl.allows_plugin(Level::List),
+        "plugins" => acl.allows_plugin(AccessLevel::List),
         "vars" => acl.allows_variable(namespace, id, VariableCapability::List),
-        "volumes" => has_any(&[Capability::CsiListVolume, Capability::CsiReadVolume, Capability::ListJobs]),
-        "host_volumes" => has_any(&[Capability::HostVolumeRead]),
-        "scaling_policy" => has_any(&[Capability::ListScalingPolicies, Capability::ReadJob]),
-        _ => has_any(&[Capability::ReadJob]),
+        "volumes" => has_any(&[
+            NamespaceCapability::CsiListVolume,
+            NamespaceCapability::CsiReadVolume,
+            NamespaceCapability::ListJobs,
+        ]),
+        "host_volumes" => has_any(&[NamespaceCapability::HostVolumeRead]),
+        "scaling_policy" => has_any(&[NamespaceCapability::ListScalingPolicies, NamespaceCapability::ReadJob]),
+        _ => has_any(&[NamespaceCapability::ReadJob]),
     }
 }
 
 fn respond(app: &App, req: &ApiRequest, index: u64, found: impl serde::Serialize) -> ApiResult {
     let meta = QueryMeta::new(app.server()?, req, index);
-    response::for_read_with_meta(req, &meta, &found)
+    response::query_response_with_meta(req, &meta, &found)
 }

@@ -15,7 +15,7 @@ use crate::app::App;
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::index_response;
+use crate::resource::namespaces::empty_write_response;
 use crate::response::{self, ApiResult};
 use crate::{blocking, ids};
 
@@ -31,7 +31,8 @@ enum ProviderSelection {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Entry {
-    Compatible(ServiceRegistration),
+    #[serde(rename = "Compatible")]
+    NomadFormat(ServiceRegistration),
     Detailed(ServiceDetail),
 }
 
@@ -71,7 +72,7 @@ impl ProviderSelection {
     fn entry(self, state: &State, instance: &ServiceInstance) -> Entry {
         let is_unreachable = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
         match self {
-            Self::NomadFormat => Entry::Compatible(instance.to_registration()),
+            Self::NomadFormat => Entry::NomadFormat(instance.to_registration()),
             Self::Detailed(_) => Entry::Detailed(
                 instance.to_detail(state.node(instance.node_id).is_some_and(|node| !is_unreachable(node.status))),
             ),
@@ -138,7 +139,7 @@ pub async fn read(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     }
     meta.next_token = next_token;
     let entries: Vec<_> = page.into_iter().map(|instance| selection.entry(&state, instance)).collect();
-    response::for_read(&req, &meta, &entries)
+    response::query_response(&req, &meta, &entries)
 }
 
 /// The instances of a service in one namespace or in all, by namespace and ID.
@@ -174,7 +175,7 @@ pub async fn delete(app: &App, req: ApiRequest, name: &str, id: &str) -> ApiResu
     if id.is_empty() {
         return Err(ApiError::bad_request("missing service id"));
     }
-    Ok(index_response(
+    Ok(empty_write_response(
         nomadd_server::services::delete(app.server()?, &app.caller(&req)?, &req.namespace(), name, id).await?,
     ))
 }
@@ -216,7 +217,7 @@ async fn list_for_owner(
         Ok((blocking::max_index(state, selection.tables()), entries))
     })
     .await?;
-    response::for_read(req, &meta, &found.ok_or_else(|| ApiError::not_found(not_found_message).with_meta(&meta))?)
+    response::query_response(req, &meta, &found.ok_or_else(|| ApiError::not_found(not_found_message).with_meta(&meta))?)
 }
 
 #[cfg(test)]

@@ -72,5 +72,5 @@ pub async fn jwks(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `/.well-known/openid-configuration`.
 pub async fn openid_configuration(app: &App, req: ApiRequest) -> ApiResult {
-    response::json(&req, &identity::discovery(app.server()?)?)
+    response::json(&req, &identity::oidc_discovery_document(app.server()?)?)
 }

@@ -48,13 +48,13 @@ pub async fn handle(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     if path.is_empty() {
         return Err(ApiError::bad_request("missing variable path"));
     }
-    if req.is_put() {
+    if req.is_put_or_post() {
         return write(app, req, path).await;
     }
     let (server, caller, namespace) = (app.server()?, app.caller(&req)?, req.namespace());
     if req.method == Method::DELETE {
         require_capability(&req, &namespace, path, Destroy)?;
-        return match variables::delete(server, &caller, &namespace, path, req.number("cas")?).await? {
+        return match variables::delete(server, &caller, &namespace, path, req.numeric_parameter("cas")?).await? {
             WriteOutcome::Applied { index, .. } => {
                 let mut response = response::status(StatusCode::NO_CONTENT);
                 response::set_index_header(&mut response, index);
@@ -72,7 +72,7 @@ pub async fn handle(app: &App, req: ApiRequest, path: &str) -> ApiResult {
     })
     .await?;
     let found = found.ok_or_else(|| ApiError::not_found("variable not found").with_meta(&meta))?;
-    response::for_read(&req, &meta, &Variable { lock: visible_lock(&req, found.lock), ..found })
+    response::query_response(&req, &meta, &Variable { lock: visible_lock(&req, found.lock), ..found })
 }
 
 fn require_capability(
@@ -96,7 +96,7 @@ fn visible_lock(req: &ApiRequest, lock: Option<VariableLock>) -> Option<Variable
 
 async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
     let (server, caller) = (app.server()?, app.caller(&req)?);
-    let check_index: Option<u64> = req.number("cas")?;
+    let check_index: Option<u64> = req.numeric_parameter("cas")?;
     let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| req.parameter(name).is_some());
     let operation = match (operations.next(), operations.next(), check_index) {
         (Some(_), Some(_), _) => return Err(ApiError::bad_request("multiple lock operations")),
@@ -121,9 +121,9 @@ async fn write(app: &App, mut req: ApiRequest, path: &str) -> ApiResult {
         WriteOutcome::Applied { index, variable }
             if variable.items.is_empty() || (operation.is_some() && !may_read) =>
         {
-            response::for_write(&req, index, &variable.metadata())
+            response::write_response(&req, index, &variable.metadata())
         }
-        WriteOutcome::Applied { index, variable } => response::for_write(&req, index, &variable),
+        WriteOutcome::Applied { index, variable } => response::write_response(&req, index, &variable),
         WriteOutcome::Conflict { index, current } => conflict_response(&req, index, &current),
     }
 }
@@ -143,8 +143,8 @@ fn conflict_response(req: &ApiRequest, index: u64, current: &Variable) -> ApiRes
     let may_read = req.authorization.acl.allows_variable(&current.namespace, &current.path, Read);
     let current = &Variable { lock: visible_lock(req, current.lock.clone()), ..current.clone() };
     let mut response = match current.items.is_empty() || !may_read {
-        true => response::for_write(req, index, &current.metadata())?,
-        false => response::for_write(req, index, current)?,
+        true => response::write_response(req, index, &current.metadata())?,
+        false => response::write_response(req, index, current)?,
     };
     *response.status_mut() = StatusCode::CONFLICT;
     Ok(response)

@@ -1,9 +1,9 @@
 //! The access rules that routes declare, in the terms of Nomad's ACL policies. `authorize` enforces them.
 
-use nomadd_acl::{Capability, Level, OperatorCapability, PoolCapability};
+use nomadd_acl::{AccessLevel, NamespaceCapability, OperatorCapability, PoolCapability};
 
 /// Capabilities of which a caller needs one.
-pub type AnyOfCapabilities = &'static [Capability];
+pub type AnyOfCapabilities = &'static [NamespaceCapability];
 
 /// What a caller's token must grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,7 +11,7 @@ pub enum Access {
     /// Nothing; a token is not even resolved.
     Public,
     /// No token, or a valid one. The handler omits each item that the caller may not see.
-    PerItem,
+    FilteredPerItem,
     /// A management token.
     Management,
     /// A capability in the namespace that the query names.
@@ -21,9 +21,9 @@ pub enum Access {
     /// As `List(read-job)`, and every workload identity.
     Services,
     /// A capability in any namespace. The handler checks the namespace in the body, with `Authorization::require`.
-    InBody(AnyOfCapabilities),
+    NamespaceInBody(AnyOfCapabilities),
     /// A capability in the namespace of the object that the path names.
-    OnObject(ObjectKind, AnyOfCapabilities),
+    NamespaceOfObject(ObjectKind, AnyOfCapabilities),
     /// `read-fs` for the allocation, or the identity of an allocation of the same job, which takes over its data.
     AllocationData,
     /// `alloc-exec` for the allocation. The handler checks it, since a browser sends its token after the upgrade.
@@ -33,21 +33,21 @@ pub enum Access {
     /// Some `kv` rule. The handler checks each key.
     Kv,
     /// Any capability in the namespace that the path names.
-    NamedNamespace,
+    NamespaceInPath,
     /// This level of the `node` rule.
-    Node(Level),
+    Node(AccessLevel),
     /// As `Node`, or the credential of the node that the path names.
-    NodeOrSelf(Level),
+    NodeOrSelf(AccessLevel),
     /// This capability on the node pool that the path names.
     NodePool(PoolCapability),
     /// This level of the `agent` rule.
-    Agent(Level),
+    Agent(AccessLevel),
     /// This level of the `operator` rule.
-    Operator(Level),
+    Operator(AccessLevel),
     /// This capability of the `operator` rule.
-    OperatorAllows(OperatorCapability),
+    OperatorCapability(OperatorCapability),
     /// This level of the `plugin` rule.
-    Plugin(Level),
+    Plugin(AccessLevel),
 }
 
 /// A kind of object that has a namespace and is named by its ID alone.

@@ -5,15 +5,15 @@ use nomadd_model::value::Duration;
 use serde_json::{Map, Value as Json};
 
 use super::Decoder;
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::schema::{Argument, ArgumentType};
 use crate::source::Span;
 use crate::tree::{self, Expression};
 use crate::value::{Value, number_to_json};
 
 impl Decoder<'_, '_> {
-    pub(super) fn unsuitable_value(&self, expression: &Expression, expected: &str) -> RawDiagnostic {
-        RawDiagnostic::new(
+    pub(super) fn unsuitable_value(&self, expression: &Expression, expected: &str) -> SpanDiagnostic {
+        SpanDiagnostic::new(
             self.inside_quotes(expression.span),
             "Unsuitable value type",
             format!("Unsuitable value: {expected}"),
@@ -121,7 +121,7 @@ impl Decoder<'_, '_> {
 /// Returns the expression of one element if the list is a literal, so that an error can point at it.
 fn element_expression(expression: &Expression, index: usize) -> &Expression {
     match &expression.kind {
-        tree::Kind::List(items) => items.get(index).unwrap_or(expression),
+        tree::ExpressionKind::List(items) => items.get(index).unwrap_or(expression),
         _ => expression,
     }
 }

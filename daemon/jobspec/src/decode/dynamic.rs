@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nomadd_text::closest_match;
 
 use super::BlockInstance;
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::evaluate::{Evaluator, Scope};
 use crate::source::Span;
 use crate::tree::{self, Block, Body, Expression, Item, Label};
@@ -31,7 +31,7 @@ impl<'t> DynamicBlock<'t> {
     pub(super) fn parse(block: &'t Block) -> ParseResult<Self> {
         let [label] = &*block.labels else {
             let span = block.labels.get(1).map_or(block.brace_span, |label| label.span);
-            return Err(RawDiagnostic::new(
+            return Err(SpanDiagnostic::new(
                 span,
                 "Invalid dynamic block",
                 "A dynamic block has one label: the type of the blocks that it generates.",
@@ -51,12 +51,12 @@ impl<'t> DynamicBlock<'t> {
                         if let Some(suggestion) = closest_match(name, ["for_each", "iterator", "labels"]) {
                             detail.push_str(&format!(" Did you mean {suggestion:?}?"));
                         }
-                        return Err(RawDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
+                        return Err(SpanDiagnostic::new(attribute.name_span, "Unsupported argument", detail));
                     }
                 },
                 Item::Block(inner) if inner.kind == "content" && content.is_none() => content = Some(&inner.body),
                 Item::Block(inner) if inner.kind == "content" => {
-                    return Err(RawDiagnostic::new(
+                    return Err(SpanDiagnostic::new(
                         inner.kind_span,
                         "Extraneous dynamic content block",
                         "A dynamic block has one content block, and this is the second.",
@@ -67,20 +67,20 @@ impl<'t> DynamicBlock<'t> {
                         "Blocks of type {:?} are not expected here: put the generated body in the content block.",
                         inner.kind
                     );
-                    return Err(RawDiagnostic::new(inner.kind_span, "Unsupported block type", detail));
+                    return Err(SpanDiagnostic::new(inner.kind_span, "Unsupported block type", detail));
                 }
             }
         }
         let header_span = block.header_span();
         let for_each = for_each.ok_or_else(|| {
-            RawDiagnostic::new(
+            SpanDiagnostic::new(
                 header_span,
                 "Missing required argument",
                 "The argument \"for_each\" is required, but no definition was found.",
             )
         })?;
         let content = content.ok_or_else(|| {
-            RawDiagnostic::new(
+            SpanDiagnostic::new(
                 header_span,
                 "Missing dynamic content block",
                 "A dynamic block needs a content block, which is the body of each generated block.",
@@ -109,7 +109,7 @@ impl<'t> DynamicBlock<'t> {
                     format!("A list, set or map is required for for_each, but this is a {}.", other.type_name())
                 }
             };
-            return Err(RawDiagnostic::new(self.for_each.span, "Invalid dynamic for_each value", detail));
+            return Err(SpanDiagnostic::new(self.for_each.span, "Invalid dynamic for_each value", detail));
         };
         evaluator.charge_budget(self.for_each.span, 256 * pairs.len() as u64)?;
         let iterations = pairs.into_iter().map(|(key, value)| {
@@ -123,7 +123,7 @@ impl<'t> DynamicBlock<'t> {
         let Some(expression) = self.labels else { return Ok(Vec::new()) };
         let value = evaluator.evaluate(expression, scope)?;
         evaluator.charge_budget(expression.span, value.size())?;
-        let invalid_label = |detail: &str| RawDiagnostic::new(expression.span, "Invalid dynamic block label", detail);
+        let invalid_label = |detail: &str| SpanDiagnostic::new(expression.span, "Invalid dynamic block label", detail);
         let list =
             value.as_list().ok_or_else(|| invalid_label("The labels of a dynamic block are a list of strings."))?;
         let labels = list.items.iter().map(|item| {
@@ -150,9 +150,9 @@ impl<'t> DynamicBlock<'t> {
 
 fn iterator_name(expression: &Expression) -> ParseResult<Arc<str>> {
     match &expression.kind {
-        tree::Kind::Reference(reference) if reference.steps.is_empty() => Ok(Arc::clone(&reference.root)),
-        tree::Kind::Text(name) => Ok(Arc::clone(name)),
-        _ => Err(RawDiagnostic::new(
+        tree::ExpressionKind::Reference(reference) if reference.steps.is_empty() => Ok(Arc::clone(&reference.root)),
+        tree::ExpressionKind::Text(name) => Ok(Arc::clone(name)),
+        _ => Err(SpanDiagnostic::new(
             expression.span,
             "Invalid expression",
             "A single name is required here: the variable that holds the current element.",

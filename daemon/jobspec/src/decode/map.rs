@@ -3,8 +3,8 @@
 use serde_json::{Map, Value as Json};
 
 use super::dynamic::DynamicBlock;
-use super::{BlockInstance, Decoder, Dialect};
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use super::{BlockInstance, Decoder, DetectedSyntax};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::evaluate::Scope;
 use crate::tree::{self, Attribute, Block, Body, Item};
 use crate::value::Value;
@@ -60,7 +60,7 @@ impl Decoder<'_, '_> {
                 },
                 Item::Block(block) => {
                     let detail = "Only arguments (name = value) are allowed here, not blocks.";
-                    self.report(RawDiagnostic::new(
+                    self.report(SpanDiagnostic::new(
                         block.kind_span,
                         format!("Unexpected {:?} block", block.kind),
                         detail,
@@ -86,8 +86,8 @@ impl Decoder<'_, '_> {
                             return self.report_and_return(diagnostic, map);
                         }
                         let json = value.to_json();
-                        let is_object_literal =
-                            self.dialect != Dialect::Json && matches!(attribute.value.kind, tree::Kind::Object(_));
+                        let is_object_literal = self.dialect != DetectedSyntax::Json
+                            && matches!(attribute.value.kind, tree::ExpressionKind::Object(_));
                         map.insert(
                             attribute.name.clone(),
                             if is_object_literal { Json::Array(vec![json]) } else { json },
@@ -106,7 +106,11 @@ impl Decoder<'_, '_> {
         map
     }
 
-    pub(super) fn report_and_return(&mut self, diagnostic: RawDiagnostic, map: Map<String, Json>) -> Map<String, Json> {
+    pub(super) fn report_and_return(
+        &mut self,
+        diagnostic: SpanDiagnostic,
+        map: Map<String, Json>,
+    ) -> Map<String, Json> {
         self.report(diagnostic);
         map
     }

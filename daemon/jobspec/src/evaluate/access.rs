@@ -7,9 +7,9 @@ use nomadd_text::closest_match;
 
 use super::{ALREADY_REPORTED, Evaluator, LocalState, MAX_RECURSION, Scope, UnknownNamePolicy};
 use crate::MAX_SUGGESTION_CANDIDATES;
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::source::Span;
-use crate::tree::{Kind, Reference, Step, StepKind};
+use crate::tree::{ExpressionKind, Reference, TraversalStep, TraversalStepKind};
 use crate::value::{ListKind, Value};
 
 impl Evaluator<'_> {
@@ -31,13 +31,15 @@ impl Evaluator<'_> {
             "local" if self.locals.borrow().is_some() => self.evaluate_local_reference(reference, span, scope),
             _ if self.unknown_names.get() == UnknownNamePolicy::Error => {
                 let detail = format!("Variables may not be used here, so {root:?} cannot be resolved.");
-                Err(RawDiagnostic::new(span, "Variables not allowed", detail))
+                Err(SpanDiagnostic::new(span, "Variables not allowed", detail))
             }
             _ => {
                 for step in &reference.steps {
                     let is_literal = match &step.kind {
-                        StepKind::Attribute(_) => true,
-                        StepKind::Index(key) => matches!(key.kind, Kind::Text(_) | Kind::Number(_)),
+                        TraversalStepKind::Attribute(_) => true,
+                        TraversalStepKind::Index(key) => {
+                            matches!(key.kind, ExpressionKind::Text(_) | ExpressionKind::Number(_))
+                        }
                         _ => false,
                     };
                     if !is_literal {
@@ -45,7 +47,7 @@ impl Evaluator<'_> {
                             "{root} is known only where the task runs, so it can be indexed only by literal names \
                              and numbers."
                         );
-                        return Err(RawDiagnostic::new(step.span, "Invalid index", detail));
+                        return Err(SpanDiagnostic::new(step.span, "Invalid index", detail));
                     }
                 }
                 self.charge_budget(span, 24)?;
@@ -61,7 +63,7 @@ impl Evaluator<'_> {
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
         match reference.steps.split_first() {
-            Some((Step { kind: StepKind::Attribute(name), span: step_span }, rest)) => {
+            Some((TraversalStep { kind: TraversalStepKind::Attribute(name), span: step_span }, rest)) => {
                 let value = self.local_value(name, *step_span)?;
                 self.apply_steps(value, rest, scope)
             }
@@ -93,10 +95,10 @@ impl Evaluator<'_> {
         };
         match state {
             LocalState::Evaluated(value) => Ok(value),
-            LocalState::Failed => Err(RawDiagnostic::new(span, ALREADY_REPORTED, "")),
+            LocalState::Failed => Err(SpanDiagnostic::new(span, ALREADY_REPORTED, "")),
             LocalState::Evaluating => {
                 let detail = format!("The local value {name:?} depends on itself.");
-                Err(RawDiagnostic::new(span, "Circular reference between locals", detail))
+                Err(SpanDiagnostic::new(span, "Circular reference between locals", detail))
             }
             LocalState::Pending => {
                 set_state(LocalState::Evaluating);
@@ -108,9 +110,9 @@ impl Evaluator<'_> {
                     Err(diagnostic) => {
                         set_state(LocalState::Failed);
                         if diagnostic.summary != ALREADY_REPORTED {
-                            self.local_diagnostics.borrow_mut().push(diagnostic);
+                            self.locals_block_diagnostics.borrow_mut().push(diagnostic);
                         }
-                        Err(RawDiagnostic::new(span, ALREADY_REPORTED, ""))
+                        Err(SpanDiagnostic::new(span, ALREADY_REPORTED, ""))
                     }
                 }
             }
@@ -118,8 +120,8 @@ impl Evaluator<'_> {
     }
 
     /// Discards errors from locals, so that `try` and `can` have no side effects.
-    pub fn discard_local_diagnostics(&self, keep_count: usize) {
-        let mut diagnostics = self.local_diagnostics.borrow_mut();
+    pub fn discard_locals_block_diagnostics(&self, keep_count: usize) {
+        let mut diagnostics = self.locals_block_diagnostics.borrow_mut();
         if diagnostics.len() > keep_count {
             diagnostics.truncate(keep_count);
             if let Some(locals) = self.locals.borrow_mut().as_mut() {
@@ -130,20 +132,27 @@ impl Evaluator<'_> {
         }
     }
 
-    pub(super) fn apply_steps(&self, mut value: Value, steps: &[Step], scope: &Scope<'_>) -> ParseResult<Value> {
+    pub(super) fn apply_steps(
+        &self,
+        mut value: Value,
+        steps: &[TraversalStep],
+        scope: &Scope<'_>,
+    ) -> ParseResult<Value> {
         for (index, step) in steps.iter().enumerate() {
             value = match &step.kind {
-                StepKind::Attribute(name) => get_attribute(&value, name, step.span)?,
-                StepKind::Index(key) => {
+                TraversalStepKind::Attribute(name) => get_attribute(&value, name, step.span)?,
+                TraversalStepKind::Index(key) => {
                     let key = self.evaluate(key, scope)?;
                     self.charge_budget(step.span, key.size())?;
                     get_element(&value, &key, step.span)?
                 }
-                StepKind::FullSplat => return self.apply_splat(value, &steps[index + 1..], &[], step.span, scope),
-                StepKind::AttributeSplat => {
+                TraversalStepKind::FullSplat => {
+                    return self.apply_splat(value, &steps[index + 1..], &[], step.span, scope);
+                }
+                TraversalStepKind::AttributeSplat => {
                     let rest = &steps[index + 1..];
                     let attribute_count =
-                        rest.iter().take_while(|step| matches!(step.kind, StepKind::Attribute(_))).count();
+                        rest.iter().take_while(|step| matches!(step.kind, TraversalStepKind::Attribute(_))).count();
                     return self.apply_splat(
                         value,
                         &rest[..attribute_count],
@@ -160,14 +169,14 @@ impl Evaluator<'_> {
     pub(super) fn apply_splat(
         &self,
         value: Value,
-        per_element: &[Step],
-        remaining: &[Step],
+        per_element: &[TraversalStep],
+        remaining: &[TraversalStep],
         span: Span,
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
         let depth = self.depth.get();
         if depth >= MAX_RECURSION {
-            return Err(RawDiagnostic::new(span, "Nesting too deep", "There are too many splat operators here."));
+            return Err(SpanDiagnostic::new(span, "Nesting too deep", "There are too many splat operators here."));
         }
         let items = match &value {
             Value::Null => Vec::new(),
@@ -188,8 +197,8 @@ impl Evaluator<'_> {
     }
 }
 
-fn missing_attribute<'n>(name: &str, span: Span, candidates: impl IntoIterator<Item = &'n str>) -> RawDiagnostic {
-    let diagnostic = RawDiagnostic::new(
+fn missing_attribute<'n>(name: &str, span: Span, candidates: impl IntoIterator<Item = &'n str>) -> SpanDiagnostic {
+    let diagnostic = SpanDiagnostic::new(
         span,
         "Unsupported attribute",
         format!("This object does not have an attribute named {name:?}."),
@@ -216,22 +225,22 @@ fn get_attribute(value: &Value, name: &str, span: Span) -> ParseResult<Value> {
                 "A {} has no attributes: choose an element first, such as [0], or use [*] for all.",
                 value.type_name()
             );
-            Err(RawDiagnostic::new(span, "Unsupported attribute", detail))
+            Err(SpanDiagnostic::new(span, "Unsupported attribute", detail))
         }
-        Value::Null => Err(RawDiagnostic::new(
+        Value::Null => Err(SpanDiagnostic::new(
             span,
             "Attempt to get attribute from null value",
             "This is null, which has no attributes.",
         )),
         other => {
             let detail = format!("This is a {}, which has no attributes.", other.type_name());
-            Err(RawDiagnostic::new(span, "Unsupported attribute", detail))
+            Err(SpanDiagnostic::new(span, "Unsupported attribute", detail))
         }
     }
 }
 
 pub(crate) fn get_element(value: &Value, key: &Value, span: Span) -> ParseResult<Value> {
-    let invalid = |detail: String| RawDiagnostic::new(span, "Invalid index", detail);
+    let invalid = |detail: String| SpanDiagnostic::new(span, "Invalid index", detail);
     match value {
         Value::List(list) => {
             let Some(number) = key.to_number() else {
@@ -267,7 +276,7 @@ pub(crate) fn get_element(value: &Value, key: &Value, span: Span) -> ParseResult
             }
         }
         Value::Null => {
-            Err(RawDiagnostic::new(span, "Attempt to index null value", "This is null, which has no elements."))
+            Err(SpanDiagnostic::new(span, "Attempt to index null value", "This is null, which has no elements."))
         }
         other => Err(invalid(format!("This is a {}, which has no elements.", other.type_name()))),
     }

@@ -6,10 +6,10 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use super::{Evaluator, Scope};
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::source::Span;
-use crate::tree::{Expression, For, Part, TemplateFor};
-use crate::value::{SIZE_LIMIT, Value};
+use crate::tree::{Expression, For, TemplateFor, TemplatePart};
+use crate::value::{MAX_VALUE_BYTES, Value};
 
 /// The variables of one iteration.
 type Iteration = Vec<(Arc<str>, Value)>;
@@ -34,7 +34,7 @@ impl Evaluator<'_> {
                             "The if condition must be true or false, but this is a {}.",
                             condition_value.type_name()
                         );
-                        return Err(RawDiagnostic::new(condition.span, "Invalid 'for' condition", detail));
+                        return Err(SpanDiagnostic::new(condition.span, "Invalid 'for' condition", detail));
                     }
                 }
             }
@@ -55,7 +55,7 @@ impl Evaluator<'_> {
                         "More than one item has the key {:?}. Write ... after the value to collect the values of each key in a list.",
                         entry.key()
                     );
-                    return Err(RawDiagnostic::new(key.span, "Duplicate object key", detail));
+                    return Err(SpanDiagnostic::new(key.span, "Duplicate object key", detail));
                 }
             }
         }
@@ -82,7 +82,7 @@ impl Evaluator<'_> {
                 Value::Null => "A list, set or map is required for iteration, but this is null.".to_owned(),
                 other => format!("A list, set or map is required for iteration, but this is a {}.", other.type_name()),
             };
-            return Err(RawDiagnostic::new(collection.span, "Iteration over non-iterable value", detail));
+            return Err(SpanDiagnostic::new(collection.span, "Iteration over non-iterable value", detail));
         };
         self.charge_budget(collection.span, 128 * pairs.len() as u64)?;
         let iterations = pairs.into_iter().map(|(item_key, item)| {
@@ -95,15 +95,15 @@ impl Evaluator<'_> {
 
     pub(super) fn render_template(
         &self,
-        parts: &[Part],
+        parts: &[TemplatePart],
         scope: &Scope<'_>,
         span: Span,
         out: &mut String,
     ) -> ParseResult<()> {
         for part in parts {
             match part {
-                Part::Text(text) => self.append(text, span, out)?,
-                Part::Value(expression) => {
+                TemplatePart::Text(text) => self.append(text, span, out)?,
+                TemplatePart::Value(expression) => {
                     let value = self.evaluate(expression, scope)?;
                     let Some(text) = value.to_text() else {
                         let detail = match &value {
@@ -113,7 +113,7 @@ impl Evaluator<'_> {
                                 other.type_name()
                             ),
                         };
-                        return Err(RawDiagnostic::new(
+                        return Err(SpanDiagnostic::new(
                             expression.span,
                             "Invalid template interpolation value",
                             detail,
@@ -121,15 +121,15 @@ impl Evaluator<'_> {
                     };
                     self.append(&text, expression.span, out)?;
                 }
-                Part::If(condition, then_parts, else_parts) => {
+                TemplatePart::If(condition, then_parts, else_parts) => {
                     let value = self.evaluate(condition, scope)?;
                     let Some(condition_value) = value.to_bool() else {
                         let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
-                        return Err(RawDiagnostic::new(condition.span, "Incorrect condition type", detail));
+                        return Err(SpanDiagnostic::new(condition.span, "Incorrect condition type", detail));
                     };
                     self.render_template(if condition_value { then_parts } else { else_parts }, scope, span, out)?;
                 }
-                Part::For(TemplateFor { key_name, value_name, collection, body }) => {
+                TemplatePart::For(TemplateFor { key_name, value_name, collection, body }) => {
                     for bindings in self.iterations(collection, key_name.as_ref(), value_name, scope)? {
                         self.render_template(body, &scope.child(&bindings), span, out)?;
                     }
@@ -140,9 +140,9 @@ impl Evaluator<'_> {
     }
 
     pub(super) fn append(&self, text: &str, span: Span, out: &mut String) -> ParseResult<()> {
-        if (out.len() + text.len()) as u64 > SIZE_LIMIT {
-            let detail = format!("A string may have at most {} MiB.", SIZE_LIMIT >> 20);
-            return Err(RawDiagnostic::new(span, "Value too large", detail));
+        if (out.len() + text.len()) as u64 > MAX_VALUE_BYTES {
+            let detail = format!("A string may have at most {} MiB.", MAX_VALUE_BYTES >> 20);
+            return Err(SpanDiagnostic::new(span, "Value too large", detail));
         }
         self.charge_budget(span, 8 + text.len() as u64)?;
         out.push_str(text);

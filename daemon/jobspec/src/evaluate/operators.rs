@@ -2,10 +2,10 @@
 //! one job file.
 
 use super::{Evaluator, Scope};
-use crate::diagnostic::{ParseResult, RawDiagnostic};
+use crate::diagnostic::{ParseResult, SpanDiagnostic};
 use crate::number::Number;
 use crate::source::Span;
-use crate::tree::{Binary, Expression, Kind, Unary};
+use crate::tree::{BinaryOp, Expression, ExpressionKind, UnaryOp};
 use crate::value::Value;
 
 impl Evaluator<'_> {
@@ -23,7 +23,7 @@ impl Evaluator<'_> {
 
     pub(super) fn evaluate_unary(
         &self,
-        operator: Unary,
+        operator: UnaryOp,
         expression: &Expression,
         span: Span,
         scope: &Scope<'_>,
@@ -31,49 +31,49 @@ impl Evaluator<'_> {
         let value = self.evaluate(expression, scope)?;
         self.charge_budget(span, 48)?;
         match operator {
-            Unary::Negate => Ok(Value::Number(self.number_operand(&value, expression.span)?.negate())),
-            Unary::Not => Ok(Value::Bool(!self.bool_operand(&value, expression.span)?)),
+            UnaryOp::Negate => Ok(Value::Number(self.number_operand(&value, expression.span)?.negate())),
+            UnaryOp::Not => Ok(Value::Bool(!self.bool_operand(&value, expression.span)?)),
         }
     }
 
     pub(super) fn evaluate_binary(
         &self,
-        operator: Binary,
+        operator: BinaryOp,
         left: &Expression,
         right: &Expression,
         span: Span,
         scope: &Scope<'_>,
     ) -> ParseResult<Value> {
         let first = self.evaluate(left, scope)?;
-        if let Binary::And | Binary::Or = operator {
+        if let BinaryOp::And | BinaryOp::Or = operator {
             let first = self.bool_operand(&first, left.span)?;
-            if first == (operator == Binary::Or) {
+            if first == (operator == BinaryOp::Or) {
                 return Ok(Value::Bool(first));
             }
             let second = self.evaluate(right, scope)?;
             return Ok(Value::Bool(self.bool_operand(&second, right.span)?));
         }
         let second = self.evaluate(right, scope)?;
-        if let Binary::Equal | Binary::NotEqual = operator {
+        if let BinaryOp::Equal | BinaryOp::NotEqual = operator {
             self.charge_budget(span, first.size().min(second.size()))?;
-            return Ok(Value::Bool(first.strictly_equals(&second) == (operator == Binary::Equal)));
+            return Ok(Value::Bool(first.strictly_equals(&second) == (operator == BinaryOp::Equal)));
         }
         let (a, b) = (self.number_operand(&first, left.span)?, self.number_operand(&second, right.span)?);
         self.charge_budget(span, 256)?;
         let result = match operator {
-            Binary::Less => return Ok(Value::Bool(a < b)),
-            Binary::LessOrEqual => return Ok(Value::Bool(a <= b)),
-            Binary::Greater => return Ok(Value::Bool(a > b)),
-            Binary::GreaterOrEqual => return Ok(Value::Bool(a >= b)),
-            Binary::Add => a.add(&b),
-            Binary::Subtract => a.subtract(&b),
-            Binary::Multiply => a.multiply(&b),
-            Binary::Divide if b.is_zero() => {
-                return Err(RawDiagnostic::new(right.span, "Division by zero", "Can't divide by zero."));
+            BinaryOp::Less => return Ok(Value::Bool(a < b)),
+            BinaryOp::LessOrEqual => return Ok(Value::Bool(a <= b)),
+            BinaryOp::Greater => return Ok(Value::Bool(a > b)),
+            BinaryOp::GreaterOrEqual => return Ok(Value::Bool(a >= b)),
+            BinaryOp::Add => a.add(&b),
+            BinaryOp::Subtract => a.subtract(&b),
+            BinaryOp::Multiply => a.multiply(&b),
+            BinaryOp::Divide if b.is_zero() => {
+                return Err(SpanDiagnostic::new(right.span, "Division by zero", "Can't divide by zero."));
             }
-            Binary::Divide => a.divide(&b),
-            Binary::Remainder if b.is_zero() => {
-                return Err(RawDiagnostic::new(
+            BinaryOp::Divide => a.divide(&b),
+            BinaryOp::Remainder if b.is_zero() => {
+                return Err(SpanDiagnostic::new(
                     right.span,
                     "Division by zero",
                     "Can't take the remainder of a division by zero.",
@@ -83,7 +83,7 @@ impl Evaluator<'_> {
         };
         result
             .map(Value::Number)
-            .ok_or_else(|| RawDiagnostic::new(span, "Operation failed", "The result has too many digits."))
+            .ok_or_else(|| SpanDiagnostic::new(span, "Operation failed", "The result has too many digits."))
     }
 
     pub(super) fn evaluate_conditional(
@@ -95,7 +95,7 @@ impl Evaluator<'_> {
     ) -> ParseResult<Value> {
         let value = self.evaluate(condition, scope)?;
         if value.is_null() {
-            return Err(RawDiagnostic::new(
+            return Err(SpanDiagnostic::new(
                 condition.span,
                 "Null condition",
                 "A condition is true or false, but this one is null.",
@@ -103,13 +103,14 @@ impl Evaluator<'_> {
         }
         let Some(is_true) = value.to_bool() else {
             let detail = format!("A condition is true or false, but this one is a {}.", value.type_name());
-            return Err(RawDiagnostic::new(condition.span, "Incorrect condition type", detail));
+            return Err(SpanDiagnostic::new(condition.span, "Incorrect condition type", detail));
         };
         let (taken_branch, other_branch) = if is_true { (if_true, if_false) } else { (if_false, if_true) };
         let value = self.evaluate(taken_branch, scope)?;
         // Both branches have one type, so a number is converted if the other branch is a string. Errors in the other
         // branch are ignored.
-        if let (Value::Number(_) | Value::Bool(_), Kind::Text(_) | Kind::Template(_)) = (&value, &other_branch.kind)
+        if let (Value::Number(_) | Value::Bool(_), ExpressionKind::Text(_) | ExpressionKind::Template(_)) =
+            (&value, &other_branch.kind)
             && let Some(text) = value.to_text()
         {
             return Ok(Value::Text(text));
@@ -118,7 +119,7 @@ impl Evaluator<'_> {
     }
 }
 
-fn invalid_operand(value: &Value, expected: &str, span: Span) -> RawDiagnostic {
+fn invalid_operand(value: &Value, expected: &str, span: Span) -> SpanDiagnostic {
     let detail = match value {
         Value::Text(text) if text.starts_with("${") => {
             format!(
@@ -130,5 +131,5 @@ fn invalid_operand(value: &Value, expected: &str, span: Span) -> RawDiagnostic {
             format!("Unsuitable value for this operand: {expected} is required, but this is a {}.", other.type_name())
         }
     };
-    RawDiagnostic::new(span, "Invalid operand", detail)
+    SpanDiagnostic::new(span, "Invalid operand", detail)
 }

@@ -37,7 +37,7 @@ fn random_bytes(a: &Arguments<'_>) -> [u8; 16] {
     digest.update(b"nomadd-jobspec");
     digest.update(a.context.seed.to_le_bytes());
     digest.update(a.context.now.unix_nanos().to_le_bytes());
-    digest.update(a.context.next_count().to_le_bytes());
+    digest.update(a.context.next_random_counter().to_le_bytes());
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest.finalize()[..16]);
     bytes

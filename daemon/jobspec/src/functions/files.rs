@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use regex::Regex;
 
 use super::{Arguments, Function, FunctionError, FunctionResult};
-use crate::value::{ListKind, SIZE_LIMIT, Value};
-use crate::{FileError, Files};
+use crate::value::{ListKind, MAX_VALUE_BYTES, Value};
+use crate::{FileAccess, FileError};
 
 pub(crate) const FUNCTIONS: &[Function] = &[
     Function { name: "abspath", parameters: &["path"], run: abspath },
@@ -21,7 +21,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     Function { name: "pathexpand", parameters: &["path"], run: pathexpand },
 ];
 
-fn file_access<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
+fn file_access<'a>(a: &Arguments<'a>) -> Result<&'a dyn FileAccess, FunctionError> {
     a.context.files.ok_or_else(|| {
         "filesystem functions are disabled where the server reads the job; parse it with nomadctl".into()
     })
@@ -37,11 +37,11 @@ fn expand_home(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
 }
 
 /// Makes a path absolute.
-fn to_absolute(files: &dyn Files, path: &str) -> String {
+fn to_absolute(files: &dyn FileAccess, path: &str) -> String {
     if path.starts_with('/') { clean_path(path) } else { clean_path(&format!("{}/{path}", files.current_dir())) }
 }
 
-fn read_error(files: &dyn Files, path: &str, error: FileError) -> FunctionError {
+fn read_error(files: &dyn FileAccess, path: &str, error: FileError) -> FunctionError {
     let path = to_absolute(files, path);
     match error {
         FileError::NotFound => FunctionError::Call(format!("no file exists at {path}")),
@@ -53,8 +53,8 @@ fn read_file(a: &Arguments<'_>) -> Result<Vec<u8>, FunctionError> {
     let path = expand_home(a, &a.text(0)?)?;
     let files = file_access(a)?;
     let bytes = files.read(&path).map_err(|error| read_error(files, &path, error))?;
-    if bytes.len() as u64 > SIZE_LIMIT {
-        return Err(FunctionError::Call(format!("{path} is larger than {} MiB", SIZE_LIMIT >> 20)));
+    if bytes.len() as u64 > MAX_VALUE_BYTES {
+        return Err(FunctionError::Call(format!("{path} is larger than {} MiB", MAX_VALUE_BYTES >> 20)));
     }
     a.charge_budget(bytes.len() as u64)?;
     Ok(bytes)

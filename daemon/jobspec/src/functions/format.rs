@@ -21,7 +21,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
 const MAX_WIDTH: usize = 1_024;
 
 #[derive(Default)]
-struct Verb {
+struct VerbOptions {
     minus: bool,
     plus: bool,
     sharp: bool,
@@ -70,7 +70,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
             out.push(c);
             continue;
         }
-        let mut verb = Verb::default();
+        let mut verb = VerbOptions::default();
         let unsupported = || {
             FunctionError::Argument(
                 0,
@@ -157,7 +157,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
     Ok(out)
 }
 
-fn pad(verb: &Verb, text: &str, is_number: bool, out: &mut String) {
+fn pad(verb: &VerbOptions, text: &str, is_number: bool, out: &mut String) {
     let padding = verb.width.unwrap_or(0).saturating_sub(text.chars().count());
     if verb.minus {
         out.push_str(text);
@@ -174,7 +174,7 @@ fn pad(verb: &Verb, text: &str, is_number: bool, out: &mut String) {
 }
 
 /// Formats one value. The error is `None` for an unknown verb.
-fn format_value(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String>> {
+fn format_value(verb: &VerbOptions, letter: char, value: &Value) -> Result<String, Option<String>> {
     let number = || {
         value.to_number().ok_or_else(|| {
             Some(format!("unsupported value for \"%{letter}\": a number is required, but have {}", value.type_name()))

@@ -50,14 +50,14 @@ impl Cidr {
     }
 
     /// Returns the prefix length of a subnet with `newbits` more bits.
-    fn subnet_prefix(&self, newbits: i64, index: usize) -> Result<u32, FunctionError> {
+    fn subnet_prefix(&self, newbits: i64, argument_index: usize) -> Result<u32, FunctionError> {
         let prefix = u32::try_from(newbits).ok().and_then(|newbits| self.prefix_len.checked_add(newbits));
         prefix.filter(|prefix| *prefix <= self.address_bits).ok_or_else(|| {
             let message = format!(
                 "cannot extend a prefix of {} by {newbits}: an address has {} bits",
                 self.prefix_len, self.address_bits
             );
-            FunctionError::Argument(index, message)
+            FunctionError::Argument(argument_index, message)
         })
     }
 

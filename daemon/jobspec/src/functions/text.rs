@@ -7,7 +7,7 @@ use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::{Arguments, Function, FunctionError, FunctionResult, list_of_texts};
 use crate::number::Number;
-use crate::value::{SIZE_LIMIT, Value};
+use crate::value::{MAX_VALUE_BYTES, Value};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function {
@@ -39,8 +39,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
 
 /// Rejects an oversized result before it is allocated.
 pub(super) fn charge_result_bytes(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
-    if bytes > SIZE_LIMIT {
-        return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
+    if bytes > MAX_VALUE_BYTES {
+        return Err(FunctionError::Call(format!("the result would be larger than {} MiB", MAX_VALUE_BYTES >> 20)));
     }
     a.charge_budget(bytes)
 }
@@ -102,8 +102,8 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
         copied_to = full_match.end();
         // Finding the next match may scan all of the remaining text.
         a.charge_budget((to.len() + 16 + (text.len() - copied_to) / 64) as u64)?;
-        if out.len() as u64 > SIZE_LIMIT {
-            return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
+        if out.len() as u64 > MAX_VALUE_BYTES {
+            return Err(FunctionError::Call(format!("the result would be larger than {} MiB", MAX_VALUE_BYTES >> 20)));
         }
     }
     out.push_str(&text[copied_to..]);

@@ -8,7 +8,7 @@ use saphyr_parser::{Event, Parser, ScalarStyle};
 
 use super::{Arguments, FunctionError, FunctionResult, encoding};
 use crate::number::Number;
-use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
+use crate::value::{MAX_DEPTH, MAX_VALUE_BYTES, Value};
 
 /// A collection that is being read: its items so far, for a map the key whose value comes next, and its anchor ID (0
 /// for none).
@@ -67,7 +67,7 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
             return Err(invalid(format!("on line {line}: nested more than {MAX_DEPTH} deep")));
         }
         let Some(value) = value else { continue };
-        if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
+        if value.size() > MAX_VALUE_BYTES || value.depth() > MAX_DEPTH {
             return Err(invalid(format!("on line {line}: the value is too large")));
         }
         a.charge_budget(value.size())?;

@@ -3,8 +3,8 @@
 use super::service::IDENTITY;
 use super::task::{LOGS, RESOURCES, VOLUME_MOUNT};
 use super::{
-    ArgumentType, Schema, argument, bool, duration, integer, keyed_block, labelled, map_block, repeated_block, schema,
-    schemaless, single_block, text, text_list, text_map, unsigned,
+    ArgumentType, Schema, argument, bool, duration, integer, keyed_block, labelled_schema, map_block, repeated_block,
+    schema, schemaless_block, single_block, text, text_list, text_map, unsigned,
 };
 
 pub(super) static CONNECT: Schema = schema(
@@ -38,7 +38,7 @@ static SIDECAR_TASK: Schema = schema(
         text("kill_signal", "KillSignal"),
     ],
     &[
-        schemaless("config", "Config"),
+        schemaless_block("config", "Config"),
         map_block("env", "Env"),
         single_block("resources", "Resources", &RESOURCES),
         map_block("meta", "Meta"),
@@ -54,7 +54,7 @@ static PROXY: Schema = schema(
         single_block("expose", "Expose", &EXPOSE),
         repeated_block("upstreams", "Upstreams", &UPSTREAMS),
         single_block("transparent_proxy", "TransparentProxy", &TRANSPARENT_PROXY),
-        schemaless("config", "Config"),
+        schemaless_block("config", "Config"),
     ],
 );
 
@@ -71,7 +71,7 @@ static UPSTREAMS: Schema = schema(
         text("local_bind_socket_path", "LocalBindSocketPath"),
         text("local_bind_socket_mode", "LocalBindSocketMode"),
     ],
-    &[single_block("mesh_gateway", "MeshGateway", &MESH_GATEWAY), schemaless("config", "Config")],
+    &[single_block("mesh_gateway", "MeshGateway", &MESH_GATEWAY), schemaless_block("config", "Config")],
 );
 
 static MESH_GATEWAY: Schema = schema(&[text("mode", "Mode")], &[]);
@@ -122,11 +122,11 @@ static GATEWAY_PROXY: Schema = schema(
     ],
     &[
         keyed_block("envoy_gateway_bind_addresses", "EnvoyGatewayBindAddresses", &BIND_ADDRESS),
-        schemaless("config", "Config"),
+        schemaless_block("config", "Config"),
     ],
 );
 
-static BIND_ADDRESS: Schema = labelled(&["Name"], &[text("address", "Address"), integer("port", "Port")], &[]);
+static BIND_ADDRESS: Schema = labelled_schema(&["Name"], &[text("address", "Address"), integer("port", "Port")], &[]);
 
 static INGRESS: Schema =
     schema(&[], &[single_block("tls", "TLS", &TLS), repeated_block("listener", "Listeners", &LISTENER)]);

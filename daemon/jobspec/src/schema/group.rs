@@ -5,11 +5,11 @@ use super::job::{AFFINITY, CONSTRAINT, DEPENDS_ON, MIGRATE, RESCHEDULE, SPREAD, 
 use super::service::SERVICE;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
-    Schema, bool, duration, integer, keyed_block, labelled, map_block, repeated_block, schema, schemaless,
+    Schema, bool, duration, integer, keyed_block, labelled_schema, map_block, repeated_block, schema, schemaless_block,
     single_block, text, text_list, text_map,
 };
 
-pub(super) static GROUP: Schema = labelled(
+pub(super) static GROUP: Schema = labelled_schema(
     &["Name"],
     &[
         integer("count", "Count"),
@@ -84,7 +84,7 @@ pub(super) static NETWORK: Schema = schema(
     ],
 );
 
-static PORT: Schema = labelled(
+static PORT: Schema = labelled_schema(
     &["Label"],
     &[
         integer("static", "Value"),
@@ -100,7 +100,7 @@ static DNS: Schema =
 
 static CNI: Schema = schema(&[text_map("args", "Args")], &[]);
 
-static VOLUME: Schema = labelled(
+static VOLUME: Schema = labelled_schema(
     &["Name"],
     &[
         text("type", "Type"),
@@ -129,13 +129,13 @@ static MOUNT_OPTIONS: Schema = schema(&[text("fs_type", "FSType"), text_list("mo
 
 static SCALING: Schema = schema(
     &[integer("min", "Min"), integer("max", "Max"), bool("enabled", "Enabled"), text("type", "Type")],
-    &[schemaless("policy", "Policy")],
+    &[schemaless_block("policy", "Policy")],
 );
 
-pub(super) static TASK_SCALING: Schema = labelled(
+pub(super) static TASK_SCALING: Schema = labelled_schema(
     &["name"],
     &[integer("min", "Min"), integer("max", "Max"), bool("enabled", "Enabled"), text("type", "Type")],
-    &[schemaless("policy", "Policy")],
+    &[schemaless_block("policy", "Policy")],
 );
 
 pub(super) static CONSUL: Schema =

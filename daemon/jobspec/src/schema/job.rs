@@ -5,22 +5,22 @@
 use super::group::GROUP;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
-    Schema, bool, duration, integer, labelled, map_block, repeated_block, schema, schemaless, single_block, text,
-    text_list, text_map, unsigned,
+    Schema, bool, duration, integer, labelled_schema, map_block, repeated_block, schema, schemaless_block,
+    single_block, text, text_list, text_map, unsigned,
 };
 
 /// The top level of a file. Variables and locals are read before the job is decoded.
-pub(crate) static FILE: Schema = schema(
+pub(crate) static JOB_FILE: Schema = schema(
     &[],
     &[
         single_block("job", "Job", &JOB),
         repeated_block("variable", "", &VARIABLE),
-        schemaless("variables", ""),
-        schemaless("locals", ""),
+        schemaless_block("variables", ""),
+        schemaless_block("locals", ""),
     ],
 );
 
-static VARIABLE: Schema = labelled(&[""], &[], &[repeated_block("validation", "", &VALIDATION)]);
+static VARIABLE: Schema = labelled_schema(&[""], &[], &[repeated_block("validation", "", &VALIDATION)]);
 static VALIDATION: Schema = schema(&[], &[]);
 
 pub(super) static JOB: Schema = Schema {
@@ -58,7 +58,7 @@ pub(super) static JOB: Schema = Schema {
     obsolete: &["vault_token", "consul_token", "nomad_token"],
 };
 
-pub(super) static DEPENDS_ON: Schema = labelled(&["Name"], &[text("condition", "Condition")], &[]);
+pub(super) static DEPENDS_ON: Schema = labelled_schema(&["Name"], &[text("condition", "Condition")], &[]);
 
 pub(super) static CONSTRAINT: Schema = schema(
     &[
@@ -100,7 +100,7 @@ pub(super) static SPREAD: Schema = schema(
     &[repeated_block("target", "SpreadTarget", &SPREAD_TARGET)],
 );
 
-static SPREAD_TARGET: Schema = labelled(&["Value"], &[unsigned("percent", "Percent")], &[]);
+static SPREAD_TARGET: Schema = labelled_schema(&["Value"], &[unsigned("percent", "Percent")], &[]);
 
 pub(super) static UPDATE: Schema = schema(
     &[
@@ -170,7 +170,7 @@ static MULTIREGION: Schema = schema(
 static MULTIREGION_STRATEGY: Schema =
     schema(&[integer("max_parallel", "MaxParallel"), text("on_failure", "OnFailure")], &[]);
 
-static MULTIREGION_REGION: Schema = labelled(
+static MULTIREGION_REGION: Schema = labelled_schema(
     &["Name"],
     &[
         integer("count", "Count"),

@@ -4,11 +4,11 @@ use super::group::{CONSUL, NETWORK, RESTART, TASK_SCALING};
 use super::job::{AFFINITY, CONSTRAINT};
 use super::service::{IDENTITY, SERVICE};
 use super::{
-    Schema, bool, duration, integer, labelled, map_block, one_per_label, repeated_block, required, schema, schemaless,
-    single_block, text, text_list, text_map, unsigned,
+    Schema, bool, duration, integer, labelled_schema, map_block, one_per_label, repeated_block, required, schema,
+    schemaless_block, single_block, text, text_list, text_map, unsigned,
 };
 
-pub(super) static TASK: Schema = labelled(
+pub(super) static TASK: Schema = labelled_schema(
     &["Name"],
     &[
         text("driver", "Driver"),
@@ -23,7 +23,7 @@ pub(super) static TASK: Schema = labelled(
     ],
     &[
         single_block("lifecycle", "Lifecycle", &LIFECYCLE),
-        schemaless("config", "Config"),
+        schemaless_block("config", "Config"),
         repeated_block("constraint", "Constraints", &CONSTRAINT),
         repeated_block("affinity", "Affinities", &AFFINITY),
         map_block("env", "Env"),
@@ -66,7 +66,7 @@ pub(super) static RESOURCES: Schema = schema(
     ],
 );
 
-static DEVICE: Schema = labelled(
+static DEVICE: Schema = labelled_schema(
     &["Name"],
     &[unsigned("count", "Count")],
     &[repeated_block("constraint", "Constraints", &CONSTRAINT), repeated_block("affinity", "Affinities", &AFFINITY)],
@@ -147,13 +147,14 @@ pub(super) static VAULT: Schema = schema(
     &[],
 );
 
-pub(super) static SECRET: Schema = labelled(
+pub(super) static SECRET: Schema = labelled_schema(
     &["Name"],
     &[text("provider", "Provider"), text("path", "Path"), text_map("env", "Env")],
-    &[schemaless("config", "Config"), map_block("env", "Env")],
+    &[schemaless_block("config", "Config"), map_block("env", "Env")],
 );
 
-static ACTION: Schema = labelled(&["Name"], &[required(text("command", "Command")), text_list("args", "Args")], &[]);
+static ACTION: Schema =
+    labelled_schema(&["Name"], &[required(text("command", "Command")), text_list("args", "Args")], &[]);
 
 static SCHEDULE: Schema = schema(&[], &[single_block("cron", "Cron", &SCHEDULE_CRON)]);
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{eval, eval_with_files};
-use crate::{FileError, Files, function_names};
+use crate::{FileAccess, FileError, function_names};
 
 fn check(table: &[(&str, &str)]) {
     for (expression, expected) in table {
@@ -316,7 +316,7 @@ fn try_can_and_convert_evaluate_lazily() {
 
 struct FakeFiles;
 
-impl Files for FakeFiles {
+impl FileAccess for FakeFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         match path {
             "a/b.txt" | "/home/me/b.txt" => Ok(b"content".to_vec()),

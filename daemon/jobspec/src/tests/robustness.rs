@@ -111,7 +111,7 @@ fn small_files_cannot_compute_enormous_values() {
         let start: String = bomb.chars().take(80).collect();
         assert!(parse_job(&bomb).is_err(), "{start}");
     }
-    let large = " ".repeat(crate::SIZE_LIMIT + 1);
+    let large = " ".repeat(crate::MAX_FILE_BYTES + 1);
     assert!(parse_job(&large).unwrap_err().to_string().contains("File too large"));
 }
 

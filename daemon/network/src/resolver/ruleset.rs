@@ -9,14 +9,14 @@ use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use super::{BridgeTarget, Config};
+use super::{BridgeDnsSocket, Config};
 
 /// The priority of the chains: ahead of the port mappings of the CNI plugins, which have priority -100.
 const PRIORITY: i32 = -110;
 
 /// The name servers that tasks were given. Running tasks keep these even when the host's name servers change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Servers {
+pub struct NameServers {
     /// Every name server; never empty in a script.
     pub all: BTreeSet<Ipv4Addr>,
     /// The servers that are listed first for some bridge allocation.
@@ -25,28 +25,28 @@ pub struct Servers {
 
 /// The first name server of tasks on the host's network: a loopback address hashed from the path of their
 /// `resolv.conf`. Each agent of a host has its own, and keeps it across restarts.
-pub fn host_network_server(file: &Path) -> Ipv4Addr {
+pub fn host_network_name_server(file: &Path) -> Ipv4Addr {
     let fnv = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
     let [.., high, low] = file.as_os_str().as_bytes().iter().fold(0x811c_9dc5, fnv).to_be_bytes();
     Ipv4Addr::new(127, 53, high, low)
 }
 
 /// The input for `nft --interactive`: one line that creates the table atomically, and one that lists it.
-pub fn script(config: &Config, servers: &Servers) -> String {
-    let Servers { all, first_on_bridge } = servers;
+pub fn script(config: &Config, servers: &NameServers) -> String {
+    let NameServers { all, first_on_bridge } = servers;
     // The sets only grow, so their size distinguishes a table from the one that it replaces.
     let table = format!("ip nomadd_dns_{}_{}", config.loopback_dns_port, all.len() + first_on_bridge.len());
     let on_host = Chain {
         hook: "output",
         source_match: String::new(),
-        first_server_match: destination_match(&[host_network_server(&config.host_resolv_conf_path)].into()),
+        first_server_match: destination_match(&[host_network_name_server(&config.host_resolv_conf_path)].into()),
         // The agent's own socket may reuse the port that a task's socket has just released.
         other_servers_match: format!("{} ip ttl != {}", destination_match(all), config.forwarded_ttl),
         socket_key: ("inet_service", "udp sport"),
         target: format!("127.0.0.1:{}", config.loopback_dns_port),
     };
     let bridge = config.bridge.as_ref().filter(|_| !first_on_bridge.is_empty());
-    let on_bridge = bridge.map(|BridgeTarget { interface, gateway, port }| Chain {
+    let on_bridge = bridge.map(|BridgeDnsSocket { interface, gateway, port }| Chain {
         hook: "prerouting",
         source_match: format!("iifname \"{interface}\""),
         first_server_match: destination_match(first_on_bridge),

@@ -70,7 +70,7 @@ fn run() -> Result<(), Failure> {
     let destination = Destination::new(&artifact.root, &artifact.destination)?;
     let staging = StagingDir::new(&artifact.root).map_err(|error| disk_failure(&error))?;
     let (sender, messages) = mpsc::sync_channel(16);
-    let child = DownloadProcess::spawn(&request, &staging, sender.clone()).map_err(Failure::from_host_error)?;
+    let child = DownloadProcess::spawn(&request, &staging, sender.clone()).map_err(Failure::from_local_error)?;
     std::thread::spawn(move || {
         wait_for_stdin_eof();
         drop(sender.send(Message::Cancelled));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use nomadd_oci::wire::{Limits, UnpackRequest, UnpackResponse};
-use nomadd_oci::{Digest, Store};
+use nomadd_oci::{Digest, ImageStore};
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,23 +21,23 @@ const PIPE_BYTES: usize = 1 << 20;
 
 /// A layer that is being unpacked.
 pub struct LayerWriter<'a> {
-    store: &'a Store,
+    store: &'a ImageStore,
     digest: Digest,
     size: Option<u64>,
     child: Child,
     pipe: Option<ChildStdin>,
     hasher: Sha256,
     /// The number of bytes received.
-    pub received: u64,
+    pub received_bytes: u64,
     has_failed: bool,
     committed: bool,
 }
 
 impl<'a> LayerWriter<'a> {
     /// Starts unpacking a layer. The caller holds the layer's lock; `size` comes from the manifest.
-    pub fn start(store: &'a Store, digest: Digest, size: Option<u64>, limits: Limits) -> Result<Self, Failure> {
-        let directory = store.begin_layer(&digest).map_err(Failure::from_host_error)?;
-        let spawned = spawn_unpacker(&directory, limits).map_err(Failure::from_host_error);
+    pub fn start(store: &'a ImageStore, digest: Digest, size: Option<u64>, limits: Limits) -> Result<Self, Failure> {
+        let directory = store.begin_layer(&digest).map_err(Failure::from_local_error)?;
+        let spawned = spawn_unpacker(&directory, limits).map_err(Failure::from_local_error);
         let (child, pipe) = spawned.inspect_err(|_| store.abandon_layer(&digest))?;
         Ok(Self {
             store,
@@ -46,7 +46,7 @@ impl<'a> LayerWriter<'a> {
             child,
             pipe,
             hasher: Sha256::new(),
-            received: 0,
+            received_bytes: 0,
             has_failed: false,
             committed: false,
         })
@@ -54,8 +54,8 @@ impl<'a> LayerWriter<'a> {
 
     /// Writes the next chunk of the blob.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.received += bytes.len() as u64;
-        if let Some(size) = self.size.filter(|size| self.received > *size) {
+        self.received_bytes += bytes.len() as u64;
+        if let Some(size) = self.size.filter(|size| self.received_bytes > *size) {
             return Err(Failure::unrecoverable(format!(
                 "it is longer than the {size} bytes that its manifest declares"
             )));
@@ -84,9 +84,9 @@ impl<'a> LayerWriter<'a> {
 
     /// Verifies the complete blob and commits the layer to the store.
     pub async fn finish(mut self) -> Result<(), Failure> {
-        if let Some(size) = self.size.filter(|size| self.received < *size) {
-            let received = self.received;
-            return Err(Failure::recoverable(format!("it ends after {received} of {size} bytes")));
+        if let Some(size) = self.size.filter(|size| self.received_bytes < *size) {
+            let received_bytes = self.received_bytes;
+            return Err(Failure::recoverable(format!("it ends after {received_bytes} of {size} bytes")));
         }
         let actual: [u8; 32] = self.hasher.finalize_reset().into();
         let actual = Digest::from(actual);
@@ -100,7 +100,7 @@ impl<'a> LayerWriter<'a> {
             drop(pipe.shutdown().await);
         }
         let (bytes, entries) = self.read_result().await?;
-        self.store.finish_layer(&self.digest, bytes, entries).map_err(Failure::from_host_error)?;
+        self.store.finish_layer(&self.digest, bytes, entries).map_err(Failure::from_local_error)?;
         self.committed = true;
         Ok(())
     }
@@ -108,9 +108,9 @@ impl<'a> LayerWriter<'a> {
     async fn read_result(&mut self) -> Result<(u64, u64), Failure> {
         let mut text = Vec::new();
         if let Some(stdout) = &mut self.child.stdout {
-            stdout.take(MAX_RESPONSE_BYTES).read_to_end(&mut text).await.map_err(Failure::from_host_error)?;
+            stdout.take(MAX_RESPONSE_BYTES).read_to_end(&mut text).await.map_err(Failure::from_local_error)?;
         }
-        let status = self.child.wait().await.map_err(Failure::from_host_error)?;
+        let status = self.child.wait().await.map_err(Failure::from_local_error)?;
         match serde_json::from_slice(&text) {
             Ok(UnpackResponse::Done { bytes, entries }) => Ok((bytes, entries)),
             Ok(UnpackResponse::Failed { reason, recoverability }) => Err(Failure { reason, recoverability }),

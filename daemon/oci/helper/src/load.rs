@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt as _;
 use std::process::ExitCode;
 
 use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, parse_config};
-use nomadd_oci::wire::{Event, Limits, Platform, Request};
-use nomadd_oci::{Digest, Reference, Store};
+use nomadd_oci::wire::{HelperEvent, Limits, Platform, Request};
+use nomadd_oci::{Digest, ImageStore, Reference};
 use serde::Deserialize;
 
 use crate::archive::{Archive, EntryKind};
@@ -28,7 +28,7 @@ const MAX_LINKS: usize = 8;
 pub fn main(argument: &str) -> ExitCode {
     match run(argument) {
         Ok(manifest) => {
-            process::emit(&Event::Ready { manifest });
+            process::print_json_line(&HelperEvent::Ready { manifest });
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -39,16 +39,16 @@ pub fn main(argument: &str) -> ExitCode {
 }
 
 fn run(argument: &str) -> Result<Digest, Failure> {
-    process::set_resource_limits().map_err(Failure::from_host_error)?;
+    process::set_resource_limits().map_err(Failure::from_local_error)?;
     let Request::Load { store, reference, platform, limits } =
-        serde_json::from_str(argument).map_err(Failure::from_host_error)?
+        serde_json::from_str(argument).map_err(Failure::from_local_error)?
     else {
         return Err(Failure::unrecoverable("expected a load request"));
     };
-    let store = Store::from_existing(store);
+    let store = ImageStore::from_existing(store);
     let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
-    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::from_host_error)?);
-    let _store_lock = store.lock_shared().map_err(Failure::from_host_error)?;
+    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::from_local_error)?);
+    let _store_lock = store.lock_shared().map_err(Failure::from_local_error)?;
     let file = decompress(file, &store, &limits)?;
     let files = index_archive(&file)?;
     let loader = Loader { store: &store, reference: &reference, platform: &platform, limits, file: &file, files };
@@ -68,32 +68,32 @@ fn run(argument: &str) -> Result<Digest, Failure> {
     // Store the image under its digest: under its tag alone, it would replace the registry's image for every job on
     // this host.
     let stored_name = if reference.digest().is_some() { reference.clone() } else { reference.with_digest(manifest) };
-    store.put_name(&stored_name, manifest, None).map_err(Failure::from_host_error)?;
-    store.sync(&new_layers).map_err(Failure::from_host_error)?;
+    store.put_name_record(&stored_name, manifest, None).map_err(Failure::from_local_error)?;
+    store.sync(&new_layers).map_err(Failure::from_local_error)?;
     Ok(manifest)
 }
 
 /// Returns the archive as a seekable file. A compressed archive is first decompressed into the store's temporary
 /// directory.
-fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Failure> {
+fn decompress(mut file: File, store: &ImageStore, limits: &Limits) -> Result<File, Failure> {
     let mut magic = [0; 4];
-    let read = file.read_at(&mut magic, 0).map_err(Failure::from_host_error)?;
-    file.seek(SeekFrom::Start(0)).map_err(Failure::from_host_error)?;
+    let read = file.read_at(&mut magic, 0).map_err(Failure::from_local_error)?;
+    file.seek(SeekFrom::Start(0)).map_err(Failure::from_local_error)?;
     let decoder = match &magic[..read] {
         [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(file)) as Box<dyn Read>,
         [0x28, 0xb5, 0x2f, 0xfd] => Box::new(
-            ruzstd::decoding::StreamingDecoder::new(io::BufReader::new(file)).map_err(Failure::from_host_error)?,
+            ruzstd::decoding::StreamingDecoder::new(io::BufReader::new(file)).map_err(Failure::from_local_error)?,
         ),
         _ => return Ok(file),
     };
     let path = store.root().join("tmp").join(format!("archive.{}", std::process::id()));
     let mut options = File::options();
     let mut decompressed =
-        options.read(true).write(true).create_new(true).open(&path).map_err(Failure::from_host_error)?;
+        options.read(true).write(true).create_new(true).open(&path).map_err(Failure::from_local_error)?;
     let mut free_space_monitor =
-        SpaceMonitor::new(decompressed.try_clone().map_err(Failure::from_host_error)?, limits.min_free_bytes);
+        SpaceMonitor::new(decompressed.try_clone().map_err(Failure::from_local_error)?, limits.min_free_bytes);
     // Only the open descriptor is needed.
-    std::fs::remove_file(&path).map_err(Failure::from_host_error)?;
+    std::fs::remove_file(&path).map_err(Failure::from_local_error)?;
     let max = limits.max_layer_bytes;
     let written = free_space_monitor
         .check()
@@ -188,7 +188,7 @@ struct DockerManifestEntry {
 }
 
 struct Loader<'a> {
-    store: &'a Store,
+    store: &'a ImageStore,
     reference: &'a Reference,
     platform: &'a Platform,
     limits: Limits,
@@ -234,7 +234,7 @@ impl Loader<'_> {
         }
         let new_layers = self.unpack_layers(&layers)?;
         let size = config.len() as u64;
-        let digest = self.store.put_blob(&config).map_err(Failure::from_host_error)?;
+        let digest = self.store.put_blob(&config).map_err(Failure::from_local_error)?;
         let media_type = "application/vnd.oci.image.config.v1+json".to_owned();
         let manifest = Manifest {
             schema_version: 2,
@@ -244,8 +244,8 @@ impl Loader<'_> {
             manifests: Vec::new(),
         };
         manifest.check_layers(self.limits.max_layers).map_err(reject)?;
-        let text = serde_json::to_vec(&manifest).map_err(Failure::from_host_error)?;
-        Ok((self.store.put_blob(&text).map_err(Failure::from_host_error)?, new_layers))
+        let text = serde_json::to_vec(&manifest).map_err(Failure::from_local_error)?;
+        Ok((self.store.put_blob(&text).map_err(Failure::from_local_error)?, new_layers))
     }
 
     fn load_oci_layout(&self) -> Result<(Digest, Vec<Digest>), Failure> {
@@ -290,8 +290,8 @@ impl Loader<'_> {
                 .map(|layer| (layer.clone(), format!("blobs/sha256/{}", layer.digest.hex())))
                 .collect();
             let new_layers = self.unpack_layers(&layers)?;
-            self.store.put_blob(&config).map_err(Failure::from_host_error)?;
-            return Ok((self.store.put_blob(&bytes).map_err(Failure::from_host_error)?, new_layers));
+            self.store.put_blob(&config).map_err(Failure::from_local_error)?;
+            return Ok((self.store.put_blob(&bytes).map_err(Failure::from_local_error)?, new_layers));
         }
         Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
@@ -310,10 +310,10 @@ impl Loader<'_> {
     /// Unpacks the layers that the store does not have.
     fn unpack_layers(&self, layers: &[(Descriptor, String)]) -> Result<Vec<Digest>, Failure> {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build().map_err(Failure::from_host_error)?;
+        let runtime = builder.enable_all().build().map_err(Failure::from_local_error)?;
         let mut new_layers = Vec::new();
         for (Descriptor { digest, .. }, path) in layers {
-            let _lock = self.store.lock_layer(digest).map_err(Failure::from_host_error)?;
+            let _lock = self.store.lock_layer(digest).map_err(Failure::from_local_error)?;
             if self.store.layer_metadata(digest).is_some() {
                 continue;
             }
@@ -332,7 +332,7 @@ impl Loader<'_> {
         let end = offset + size;
         while offset < end {
             let max = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
-            let read = self.file.read_at(&mut buffer[..max], offset).map_err(Failure::from_host_error)?;
+            let read = self.file.read_at(&mut buffer[..max], offset).map_err(Failure::from_local_error)?;
             if read == 0 {
                 break;
             }
@@ -356,7 +356,7 @@ impl Loader<'_> {
             return Err(Failure::unrecoverable(format!("its file {name:?} of {size} bytes is longer than 1 MB")));
         }
         let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
-        self.file.read_exact_at(&mut bytes, offset).map_err(Failure::from_host_error)?;
+        self.file.read_exact_at(&mut bytes, offset).map_err(Failure::from_local_error)?;
         Ok(bytes)
     }
 

@@ -4,7 +4,7 @@
 use std::error::Error;
 use std::io::{self, Write as _};
 
-use nomadd_oci::wire::{Event, Recoverability};
+use nomadd_oci::wire::{HelperEvent, Recoverability};
 use nomadd_text::{error_chain, without_errno};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::Serialize;
@@ -33,7 +33,7 @@ impl Failure {
     }
 
     /// Wraps a local error, such as an I/O error, which counts as recoverable.
-    pub fn from_host_error(error: impl Error) -> Self {
+    pub fn from_local_error(error: impl Error) -> Self {
         Self::recoverable(error_chain(&error))
     }
 }
@@ -55,7 +55,7 @@ pub fn set_resource_limits() -> io::Result<()> {
 }
 
 /// Writes one JSON line to standard output.
-pub fn emit(line: &impl Serialize) {
+pub fn print_json_line(line: &impl Serialize) {
     let mut text = serde_json::to_vec(line).unwrap_or_default();
     text.push(b'\n');
     let mut stdout = io::stdout().lock();
@@ -70,7 +70,7 @@ pub fn report_failure(Failure { reason, recoverability }: Failure) {
     // The reason may contain untrusted text, so reduce it to one line of bounded length.
     let reason: String =
         without_errno(&reason).chars().map(|c| if c.is_control() { ' ' } else { c }).take(2000).collect();
-    emit(&Event::Failed { reason, recoverability });
+    print_json_line(&HelperEvent::Failed { reason, recoverability });
 }
 
 /// Returns the start of a server's message as one line.

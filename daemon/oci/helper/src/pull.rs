@@ -13,8 +13,10 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, parse_config};
 use nomadd_oci::store::StoreLock;
-use nomadd_oci::wire::{Credentials, Event, Limits, MAX_MESSAGE_BYTES, Platform, Progress, RegistryAccess, Request};
-use nomadd_oci::{Digest, Reference, Store};
+use nomadd_oci::wire::{
+    Credentials, HelperEvent, Limits, MAX_MESSAGE_BYTES, Platform, Progress, RegistryConnectionSettings, Request,
+};
+use nomadd_oci::{Digest, ImageStore, Reference};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::credentials;
@@ -42,21 +44,21 @@ pub fn main() -> ExitCode {
 }
 
 fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
-    process::set_resource_limits().map_err(Failure::from_host_error)?;
+    process::set_resource_limits().map_err(Failure::from_local_error)?;
     let mut line = String::new();
-    std::io::stdin().lock().take(MAX_MESSAGE_BYTES as u64).read_line(&mut line).map_err(Failure::from_host_error)?;
+    std::io::stdin().lock().take(MAX_MESSAGE_BYTES as u64).read_line(&mut line).map_err(Failure::from_local_error)?;
     let Request::Pull { store, reference, platform, credentials, access, idle_timeout_ms, limits } =
-        serde_json::from_str(&line).map_err(Failure::from_host_error)?
+        serde_json::from_str(&line).map_err(Failure::from_local_error)?
     else {
         return Err(Failure::unrecoverable("expected a pull request"));
     };
     drop(line);
     exit_when_stdin_closes(Arc::clone(finished));
-    let store = Store::from_existing(store);
+    let store = ImageStore::from_existing(store);
     let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
     let idle_timeout = Duration::from_millis(idle_timeout_ms.max(1));
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build().map_err(Failure::from_host_error)?;
+    let runtime = builder.enable_all().build().map_err(Failure::from_local_error)?;
     let (has_manifest, last_activity, progress_state) =
         (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
     let pull = Pull {
@@ -75,7 +77,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
     let pulled_image = pulled_image?;
     // Set the flag before reporting success, because the agent then closes standard input.
     finished.store(true, Ordering::SeqCst);
-    process::emit(&Event::Ready { manifest: pulled_image.manifest });
+    process::print_json_line(&HelperEvent::Ready { manifest: pulled_image.manifest });
     // Also sync layers that were already present: a failed pull may have left them unsynced, and the next boot would
     // remove them.
     if let Err(error) = store.sync(&pulled_image.layers) {
@@ -96,7 +98,7 @@ fn exit_when_stdin_closes(finished: Arc<AtomicBool>) {
 }
 
 struct Pull<'a> {
-    store: &'a Store,
+    store: &'a ImageStore,
     reference: &'a Reference,
     platform: Platform,
     idle_timeout: Duration,
@@ -123,7 +125,11 @@ struct ProgressState {
 
 impl Pull<'_> {
     /// Pulls the missing parts of the image from the first mirror that has it, or else from its registry.
-    async fn pull_image(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<PulledImage, Failure> {
+    async fn pull_image(
+        &self,
+        credentials: &Credentials,
+        access: &RegistryConnectionSettings,
+    ) -> Result<PulledImage, Failure> {
         let mut mirror_errors = String::new();
         // The task's credentials are only sent to its registry, never to a mirror.
         let agent_credentials = Credentials { task_auth: None, soft_fail: true, ..credentials.clone() };
@@ -143,7 +149,7 @@ impl Pull<'_> {
         &self,
         endpoint: Endpoint,
         credentials: &Credentials,
-        access: &RegistryAccess,
+        access: &RegistryConnectionSettings,
     ) -> Result<PulledImage, Failure> {
         self.has_manifest.set(false);
         self.last_activity.set(Instant::now());
@@ -170,7 +176,7 @@ impl Pull<'_> {
         }
         self.report_progress(|progress| progress.layers = layers.len());
         let pull_lease =
-            self.store.begin_pull(self.reference, &config, &manifest_bytes).map_err(Failure::from_host_error)?;
+            self.store.begin_pull(self.reference, &config, &manifest_bytes).map_err(Failure::from_local_error)?;
         let missing: Vec<_> =
             layers.iter().filter(|layer| self.store.layer_metadata(&layer.digest).is_none()).collect();
         self.report_progress(|progress| {
@@ -188,7 +194,7 @@ impl Pull<'_> {
         futures_util::stream::iter(downloads).buffer_unordered(MAX_CONCURRENT_LAYERS).try_collect::<()>().await?;
         let layers = layers.iter().map(|layer| layer.digest).collect();
         let manifest = pull_lease.manifest();
-        let gc_lock = pull_lease.finish(self.reference, remote_digest).map_err(Failure::from_host_error)?;
+        let gc_lock = pull_lease.finish(self.reference, remote_digest).map_err(Failure::from_local_error)?;
         Ok(PulledImage { manifest, layers, _gc_lock: gc_lock })
     }
 
@@ -196,8 +202,8 @@ impl Pull<'_> {
     /// registry's pull rate limit, which matters for tasks that start every minute.
     async fn stored_if_unchanged(&self, registry: &Registry) -> Option<PulledImage> {
         let store_lock = self.store.lock_shared().ok()?;
-        let remote_digest = self.store.read_name(self.reference)?.remote_digest?;
-        let image = self.store.find(self.reference, &self.platform).ok()??;
+        let remote_digest = self.store.read_name_record(self.reference)?.remote_digest?;
+        let image = self.store.find_image(self.reference, &self.platform).ok()??;
         let gc_lock = self.store.protect_image_from_gc(&image.manifest).ok()?;
         drop(store_lock);
         let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _gc_lock: gc_lock };
@@ -234,7 +240,7 @@ impl Pull<'_> {
         while let Some(chunk) = self.with_idle_timeout(stream.next()).await? {
             match chunk {
                 Ok(chunk) => bytes.extend_from_slice(&chunk),
-                Err(error) => return Err(Failure::from_host_error(error).into()),
+                Err(error) => return Err(Failure::from_local_error(error).into()),
             }
             if bytes.len() as u64 > descriptor.size {
                 return reject("its configuration is longer than its manifest declares".to_owned());
@@ -280,8 +286,8 @@ impl Pull<'_> {
         let (store, layer_digest) = (self.store.clone(), *digest);
         let locked = tokio::task::spawn_blocking(move || store.lock_layer(&layer_digest))
             .await
-            .map_err(Failure::from_host_error)?;
-        let _lock = locked.map_err(Failure::from_host_error)?;
+            .map_err(Failure::from_local_error)?;
+        let _lock = locked.map_err(Failure::from_local_error)?;
         if self.store.layer_metadata(digest).is_some() {
             self.report_progress(|progress| {
                 progress.layers_done += 1;
@@ -315,8 +321,8 @@ impl Pull<'_> {
         writer: &mut LayerWriter<'_>,
         attempts: &mut u32,
     ) -> Result<(), RegistryFailure> {
-        let (mut stream, is_resumed) = registry.fetch_blob(&layer.digest, writer.received).await?;
-        let mut bytes_to_skip = if is_resumed { 0 } else { writer.received };
+        let (mut stream, is_resumed) = registry.fetch_blob(&layer.digest, writer.received_bytes).await?;
+        let mut bytes_to_skip = if is_resumed { 0 } else { writer.received_bytes };
         while let Some(chunk) = self.with_idle_timeout(stream.next()).await? {
             let connection_lost = |error| {
                 Failure::recoverable(format!(
@@ -326,7 +332,7 @@ impl Pull<'_> {
             };
             let chunk = match chunk {
                 Ok(chunk) => chunk,
-                Err(_) if writer.received >= layer.size => break,
+                Err(_) if writer.received_bytes >= layer.size => break,
                 Err(error) => return Err(connection_lost(error).into()),
             };
             self.last_activity.set(Instant::now());
@@ -339,9 +345,9 @@ impl Pull<'_> {
             let received = (chunk.len() - skip) as u64;
             self.report_progress(|progress| progress.bytes_done = progress.bytes_done.saturating_add(received));
         }
-        match writer.received < layer.size {
+        match writer.received_bytes < layer.size {
             true => {
-                let reason = format!("it ends after {} of {} bytes", writer.received, layer.size);
+                let reason = format!("it ends after {} of {} bytes", writer.received_bytes, layer.size);
                 Err(Failure::recoverable(reason).into())
             }
             false => Ok(()),
@@ -364,7 +370,7 @@ impl Pull<'_> {
         let is_due = state.reported_at.is_none_or(|time| time.elapsed() >= PROGRESS_INTERVAL);
         if is_due || state.progress.layers_done != before.layers_done || state.progress.layers != before.layers {
             state.reported_at = Some(Instant::now());
-            process::emit(&Event::Progress(state.progress));
+            process::print_json_line(&HelperEvent::Progress(state.progress));
         }
     }
 }

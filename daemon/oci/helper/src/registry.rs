@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::{Stream, TryStreamExt as _};
 use ipnet::IpNet;
 use nomadd_oci::image::MAX_DOCUMENT_BYTES;
-use nomadd_oci::wire::RegistryAccess;
+use nomadd_oci::wire::RegistryConnectionSettings;
 use nomadd_oci::{Digest, Reference};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE};
 use reqwest::{Client, Method, Response, StatusCode};
@@ -76,26 +76,26 @@ impl Registry {
         mut endpoint: Endpoint,
         reference: &Reference,
         auth: RegistryAuth,
-        access: &RegistryAccess,
+        settings: &RegistryConnectionSettings,
         idle_timeout: Duration,
     ) -> Result<Self, Failure> {
         let name = endpoint.name.clone();
-        let mut tls_settings = TlsSettings::new(is_insecure(&name, &access.insecure));
-        for directory in &access.certs_dirs {
+        let mut tls_settings = TlsSettings::new(is_insecure(&name, &settings.insecure));
+        for directory in &settings.certs_dirs {
             tls_settings.add_directory(&directory.join(&name))?;
         }
         let client = tls_settings
             .client_builder()?
             .read_timeout(idle_timeout)
             .connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
-        let client = client.build().map_err(Failure::from_host_error)?;
+        let client = client.build().map_err(Failure::from_local_error)?;
         let mut response = client.get(&endpoint.api_url).send().await;
         // A server that sent a certificate or an alert supports TLS, so there is no fallback to plain HTTP.
         let has_no_tls =
             |error| tls::tls_error(error).is_none_or(|error| matches!(error, rustls::Error::InvalidMessage(_)));
         if response.as_ref().is_err_and(has_no_tls)
             && endpoint.api_url.starts_with("https")
-            && allows_http(&name, &access.insecure)
+            && allows_http(&name, &settings.insecure)
         {
             endpoint.api_url = endpoint.api_url.replacen("https", "http", 1);
             response = client.get(&endpoint.api_url).send().await;

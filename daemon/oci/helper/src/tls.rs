@@ -22,7 +22,7 @@ pub struct TlsSettings {
     /// Accepts every certificate.
     pub insecure: bool,
     extra_certificates: Vec<CertificateDer<'static>>,
-    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    client_certificate: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
 impl TlsSettings {
@@ -40,10 +40,10 @@ impl TlsSettings {
         for path in paths {
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some("crt") => self.extra_certificates.extend(read_certificates(&path)?),
-                Some("cert") if self.identity.is_none() => {
+                Some("cert") if self.client_certificate.is_none() => {
                     let key = path.with_extension("key");
                     let key = read_pem(&key, "private key", PrivateKeyDer::from_pem_slice)?;
-                    self.identity = Some((read_certificates(&path)?, key));
+                    self.client_certificate = Some((read_certificates(&path)?, key));
                 }
                 _ => {}
             }
@@ -53,13 +53,14 @@ impl TlsSettings {
 
     /// Returns a client builder with this TLS configuration.
     pub fn client_builder(self) -> Result<reqwest::ClientBuilder, Failure> {
-        let Self { insecure, extra_certificates, identity } = self;
+        let Self { insecure, extra_certificates, client_certificate } = self;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Verifier { insecure, extra_certificates, trusted: OnceLock::new(), algorithms });
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(Failure::from_host_error)?.dangerous().with_custom_certificate_verifier(verifier);
-        let config = match identity {
+        let builder =
+            builder.map_err(Failure::from_local_error)?.dangerous().with_custom_certificate_verifier(verifier);
+        let config = match client_certificate {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| {
                 Failure::recoverable(format!("the client certificate in certs.d cannot be used: {error}"))
             })?,

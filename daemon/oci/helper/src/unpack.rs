@@ -33,8 +33,10 @@ const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 /// Runs the `unpack` subcommand and prints one response line.
 pub fn main(argument: &str) -> ExitCode {
     let unpacked = serde_json::from_str::<UnpackRequest>(argument)
-        .map_err(Failure::from_host_error)
-        .and_then(|request| enter_chroot(&request.directory).map_err(Failure::from_host_error).map(|()| request.limits))
+        .map_err(Failure::from_local_error)
+        .and_then(|request| {
+            enter_chroot(&request.directory).map_err(Failure::from_local_error).map(|()| request.limits)
+        })
         .and_then(|limits| unpack(io::stdin().lock(), &limits));
     let (response, code) = match unpacked {
         Ok((bytes, entries)) => (UnpackResponse::Done { bytes, entries }, ExitCode::SUCCESS),
@@ -42,7 +44,7 @@ pub fn main(argument: &str) -> ExitCode {
             (UnpackResponse::Failed { reason, recoverability }, ExitCode::FAILURE)
         }
     };
-    process::emit(&response);
+    process::print_json_line(&response);
     code
 }
 
@@ -59,7 +61,7 @@ fn enter_chroot(directory: &Path) -> io::Result<()> {
 fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     let mut input = BufReader::with_capacity(256 << 10, input);
     let mut unpacker = Unpacker::new(limits).map_err(|error| EntryError::Io(error).into_failure(Path::new("/")))?;
-    let magic = input.fill_buf().map_err(Failure::from_host_error)?;
+    let magic = input.fill_buf().map_err(Failure::from_local_error)?;
     match magic {
         [0x1f, 0x8b, ..] => unpacker.unpack_archive(flate2::bufread::MultiGzDecoder::new(&mut input))?,
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
@@ -69,7 +71,7 @@ fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     }
     unpacker.finish()?;
     // Drain the input so that the writer sees no closed pipe. Trailing data is part of the digest.
-    io::copy(&mut input, &mut io::sink()).map_err(Failure::from_host_error)?;
+    io::copy(&mut input, &mut io::sink()).map_err(Failure::from_local_error)?;
     Ok((unpacker.unpacked_bytes, unpacker.entry_count))
 }
 
@@ -303,11 +305,11 @@ pub fn display_path(path: &Path) -> String {
 
 /// Converts an entry's name to an absolute path. Rejects names that escape the root or are not valid file names.
 fn image_path(name: &[u8]) -> Result<PathBuf, String> {
-    path_inside(name, "image")
+    checked_entry_path(name, "image")
 }
 
 /// Like [`image_path`], for any archive. `archive_kind` names the archive in messages.
-pub fn path_inside(name: &[u8], archive_kind: &str) -> Result<PathBuf, String> {
+pub fn checked_entry_path(name: &[u8], archive_kind: &str) -> Result<PathBuf, String> {
     let reject = |reason: &str| {
         Err(format!("its entry {} is rejected: {reason}", display_path(Path::new(OsStr::from_bytes(name)))))
     };

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use nomadd_fs::{Durability, write_atomic_via};
+use nomadd_fs::{Durability, write_atomic_via_directory};
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, fchmod, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
@@ -13,7 +13,7 @@ use super::{StoreError, io_error};
 
 /// Writes a file atomically and durably. After a crash, the next start empties `temp_directory`.
 pub fn write_atomic(temp_directory: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    write_atomic_via(temp_directory, path, bytes, 0o600, Durability::Synced).map_err(io_error("write", path))
+    write_atomic_via_directory(temp_directory, path, bytes, 0o600, Durability::Synced).map_err(io_error("write", path))
 }
 
 /// Reads a file of at most `max` bytes.

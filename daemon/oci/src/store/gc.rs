@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use super::{NameRecord, Store, StoreError, StoreLock, files, io_error, lock_name, remove_tree, touch};
+use super::{ImageStore, NameRecord, StoreError, StoreLock, files, io_error, lock_name, remove_tree, touch};
 use crate::digest::Digest;
 use crate::image::{self, Manifest};
 use crate::rootfs::RootfsRecord;
@@ -45,7 +45,7 @@ struct NameEntry {
     last_used: SystemTime,
 }
 
-impl Store {
+impl ImageStore {
     /// Removes unused data according to `policy`. Returns `None` if the store is in use, in which case the caller
     /// retries later.
     pub fn collect_garbage(&self, policy: &GcPolicy, now: SystemTime) -> Result<Option<GcStats>, StoreError> {

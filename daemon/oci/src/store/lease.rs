@@ -6,21 +6,21 @@
 
 use std::fs;
 
-use super::{Store, StoreError, StoreLock, touch};
+use super::{ImageStore, StoreError, StoreLock, touch};
 use crate::digest::Digest;
 use crate::reference::Reference;
 
 /// An image that is being pulled.
 #[derive(Debug)]
 pub struct PullLease {
-    store: Store,
+    store: ImageStore,
     manifest: Digest,
     /// A digest-only reference, because no tag may refer to an incomplete image.
     name: Reference,
     gc_lock: StoreLock,
 }
 
-impl Store {
+impl ImageStore {
     /// Starts a pull. `reference` is any name in the image's repository; `config` and `manifest` are the bytes that the
     /// registry sent.
     pub fn begin_pull(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<PullLease, StoreError> {
@@ -29,8 +29,8 @@ impl Store {
         let manifest = self.put_blob(manifest)?;
         let gc_lock = self.protect_image_from_gc(&manifest)?;
         let name = reference.with_digest(manifest);
-        if self.read_name(&name).is_none() {
-            self.put_name(&name, manifest, None)?;
+        if self.read_name_record(&name).is_none() {
+            self.put_name_record(&name, manifest, None)?;
         }
         Ok(PullLease { store: self.clone(), manifest, name, gc_lock })
     }
@@ -51,10 +51,10 @@ impl PullLease {
     /// to. The returned lock protects the image.
     pub fn finish(self, reference: &Reference, remote_digest: Digest) -> Result<StoreLock, StoreError> {
         let _store_lock = self.store.lock_shared()?;
-        self.store.put_name(reference, self.manifest, Some(remote_digest))?;
+        self.store.put_name_record(reference, self.manifest, Some(remote_digest))?;
         // The temporary digest-only name would keep the image after its tag moves. A name with a remote digest was
         // requested explicitly and stays.
-        if self.store.read_name(&self.name).is_some_and(|name| name.remote_digest.is_none()) {
+        if self.store.read_name_record(&self.name).is_some_and(|name| name.remote_digest.is_none()) {
             // Another pull may have removed it. Garbage collection removes any leftover.
             drop(fs::remove_file(self.store.name_path(&self.name)));
         }
@@ -72,7 +72,7 @@ mod tests {
     use crate::wire::Platform;
 
     /// Starts a pull of an image with these layers.
-    fn start_pull(store: &Store, reference: &Reference, layers: &[Digest]) -> PullLease {
+    fn start_pull(store: &ImageStore, reference: &Reference, layers: &[Digest]) -> PullLease {
         let descriptor = |digest: &Digest| serde_json::json!({"mediaType": "x.tar", "digest": digest, "size": 1});
         let layers: Vec<_> = layers.iter().map(descriptor).collect();
         let config = descriptor(&Digest::compute(b"{}"));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     /// Runs garbage collection with a delay of `seconds` and returns the number of removed names.
-    fn run_gc(store: &Store, seconds: u64) -> usize {
+    fn run_gc(store: &ImageStore, seconds: u64) -> usize {
         let policy = GcPolicy { delay: Some(Duration::from_secs(seconds)), max_bytes: None };
         store.collect_garbage(&policy, SystemTime::now()).unwrap().expect("the store is not locked").removed_images
     }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn an_image_being_pulled_survives_garbage_collection() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let [first, second] = ["first", "second"].map(|text| Digest::compute(text.as_bytes()));
         let reference = Reference::parse("a").unwrap();
         let lease = start_pull(&store, &reference, &[first, second]);
@@ -98,7 +98,7 @@ mod tests {
         let lock = store.lock_layer(&second).unwrap();
         store.begin_layer(&second).unwrap();
         assert_eq!(run_gc(&store, 0), 0);
-        let is_stored = |name: &Reference| store.find(name, &Platform::host()).unwrap().is_some();
+        let is_stored = |name: &Reference| store.find_image(name, &Platform::host()).unwrap().is_some();
         let by_digest = reference.with_digest(lease.manifest());
         assert!(!is_stored(&by_digest) && !is_stored(&reference), "the image is incomplete");
         store.finish_layer(&second, 1, 1).unwrap();
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn layers_of_a_killed_pull_are_retained_for_the_gc_delay() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store::open(directory.path().join("images")).unwrap();
+        let store = ImageStore::open(directory.path().join("images")).unwrap();
         let [first, second] = ["first", "second"].map(|text| Digest::compute(text.as_bytes()));
         let lease = start_pull(&store, &Reference::parse("a").unwrap(), &[first, second]);
         store.begin_layer(&first).unwrap();

@@ -62,7 +62,7 @@ impl Disk for RealDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         let is_ext = u64::try_from(rustix::fs::statfs(path)?.f_type).is_ok_and(|kind| kind == EXT4_SUPER_MAGIC);
-        let blocks = usable_blocks(stat.f_bavail, stat.f_bfree, is_ext && is_root());
+        let blocks = usable_blocks(stat.f_bavail, stat.f_bfree, is_ext && is_host_root());
         Ok(blocks.saturating_mul(stat.f_frsize))
     }
 }
@@ -74,7 +74,7 @@ fn usable_blocks(available: u64, unused: u64, can_use_reserve: bool) -> u64 {
 }
 
 /// Whether this process is root on the host. Root in a user namespace cannot use the reserved blocks.
-fn is_root() -> bool {
+fn is_host_root() -> bool {
     let is_identity_map = |uid_map: String| uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
     rustix::process::geteuid().is_root() && fs::read_to_string("/proc/self/uid_map").is_ok_and(is_identity_map)
 }

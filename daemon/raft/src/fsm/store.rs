@@ -39,7 +39,7 @@ impl RaftSnapshotBuilder<RaftTypes> for SnapshotBuilder {
         }
         let (snapshots, applied) = (Arc::clone(&self.fsm.snapshots), Arc::clone(&self.applied));
         let now = self.fsm.clock.now();
-        let written = run_blocking(self.fsm.inline, move || snapshots.write(&applied, now)).await;
+        let written = run_blocking(self.fsm.runs_on_calling_thread, move || snapshots.write(&applied, now)).await;
         written?.map(to_snapshot).map_err(io::Error::other)
     }
 }
@@ -77,8 +77,10 @@ impl RaftStateMachine<RaftTypes> for Fsm {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> Result<(), io::Error> {
         let snapshots = Arc::clone(&self.snapshots);
-        let result =
-            run_blocking(self.inline, move || snapshots.adopt(&file).and_then(|file| snapshots.read(&file))).await;
+        let result = run_blocking(self.runs_on_calling_thread, move || {
+            snapshots.move_into_place(&file).and_then(|file| snapshots.read(&file))
+        })
+        .await;
         let state = result?.map_err(io::Error::other)?;
         let (last_log_id, membership) = (meta.last_log_id, meta.last_membership.clone());
         let applied = AppliedState { state: Arc::new(state), last_log_id, membership, restoring: false };

@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 
 use super::{MAX_ATTEMPTS, Raft};
 use crate::archive;
+use crate::disk_space::WritePriority;
 use crate::error::{ProposeError, SnapshotError};
 use crate::node::NodeRequest;
 use crate::restore::{self, RestoreChunk};
-use crate::space::WritePriority;
 use crate::types::Proposal;
 
 /// How many chunks are in flight at once.
@@ -65,7 +65,7 @@ impl Raft {
             }
         });
         let decoded = decoded.await;
-        let (snapshot_bytes, state) = decoded.map_err(|error| SnapshotError::Start(error.to_string()))??;
+        let (snapshot_bytes, state) = decoded.map_err(|error| SnapshotError::Interrupted(error.to_string()))??;
         check(&state).map_err(SnapshotError::Rejected)?;
         if self.configuration().members.len() > 1 {
             // Run in a tokio task, so that the restore completes even if the caller disconnects.
@@ -99,7 +99,7 @@ impl Raft {
     /// decode them again.
     async fn propose_chunks(&self, snapshot_bytes: &[u8], state: State) -> Result<u64, SnapshotError> {
         let restore_id = self.0.runtime.random.next_u64();
-        self.0.shared.published_state.set_prepared_restore(Some((restore_id, state)));
+        self.0.shared.published_state.set_decoded_restore_state(Some((restore_id, state)));
         let write = async {
             // Keep few enough chunks in flight that other writes can interleave, but several so that they share a disk
             // sync.
@@ -108,9 +108,9 @@ impl Raft {
             for chunk in restore::split_into_chunks(restore_id, snapshot_bytes) {
                 let now = self.0.runtime.clock.now();
                 self.0.free_space_monitor.require_space(WritePriority::Normal, now)?;
-                let stored = chunk.encode(now);
-                let stored = stored.map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
-                in_flight.push_back(self.submit(Proposal::from_stored(stored.into())).await?);
+                let encoded = chunk.encode(now);
+                let encoded = encoded.map_err(|error| ProposeError::Encode { reason: error.to_string().into() })?;
+                in_flight.push_back(self.submit(Proposal::from_encoded(encoded.into())).await?);
                 if in_flight.len() == MAX_IN_FLIGHT
                     && let Some(committed) = in_flight.next().await
                 {
@@ -123,7 +123,7 @@ impl Raft {
             index
         };
         let index = write.await;
-        self.0.shared.published_state.set_prepared_restore(None);
+        self.0.shared.published_state.set_decoded_restore_state(None);
         if index.is_err() {
             self.abort_restore(restore_id).await;
         }
@@ -145,9 +145,9 @@ impl Raft {
     /// Notifies all servers that a restore is aborted, so that they resume taking snapshots. If this fails, the next
     /// leader's first entry has the same effect.
     async fn abort_restore(&self, restore_id: u64) {
-        let stored = RestoreChunk::abort_marker(restore_id).encode(self.0.runtime.clock.now());
-        if let Ok(stored) = stored
-            && let Ok(response) = self.submit(Proposal::from_stored(stored.into())).await
+        let encoded = RestoreChunk::abort_marker(restore_id).encode(self.0.runtime.clock.now());
+        if let Ok(encoded) = encoded
+            && let Ok(response) = self.submit(Proposal::from_encoded(encoded.into())).await
         {
             let _ignored = response.await;
         }

@@ -5,7 +5,7 @@ use nomadd_state::CommandSet;
 use openraft::EntryPayload;
 
 use super::record::{ENTRY_RECORD, decode_entry};
-use super::segments::{LogContents, SegmentPosition, parse_segment};
+use super::segments::{LogContents, SegmentOrder, parse_segment};
 use crate::frame::{self, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::fsm;
 
@@ -24,7 +24,7 @@ pub struct SegmentStats {
 pub fn check_segment(bytes: &[u8]) -> Result<SegmentStats, String> {
     let number = SegmentHeader::decode(bytes).map_or(0, |header| header.number);
     let mut contents = LogContents::default();
-    let position = SegmentPosition { number, is_oldest: true, is_newest: true, next_batch: 0 };
+    let position = SegmentOrder { number, is_oldest: true, is_newest: true, next_batch: 0 };
     let segment = parse_segment(bytes, &position, &mut contents)
         .map_err(|(offset, reason)| format!("at byte {offset}: {reason}"))?;
     let mut stats = SegmentStats { entries: contents.positions.len(), commands: 0, torn_bytes: contents.torn_bytes };

@@ -4,7 +4,7 @@ use nomadd_model::NodeId;
 use openraft::EntryPayload;
 
 use crate::frame::u64_at;
-use crate::membership::{ServerId, StoredServers};
+use crate::membership::{SerializedMembership, ServerId};
 use crate::types::{Entry, LogId, Payload, Proposal, Vote, log_id};
 
 /// Record kinds.
@@ -31,9 +31,9 @@ pub(crate) struct StoredEntry {
 pub(crate) fn encode_entry(entry: &Entry) -> Result<StoredEntry, rmp_serde::encode::Error> {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (BLANK_PAYLOAD, bytes::Bytes::new()),
-        EntryPayload::Normal(proposal) => (COMMAND_PAYLOAD, proposal.stored.clone()),
+        EntryPayload::Normal(proposal) => (COMMAND_PAYLOAD, proposal.encoded.clone()),
         EntryPayload::Membership(membership) => {
-            (MEMBERSHIP_PAYLOAD, rmp_serde::to_vec_named(&StoredServers::from(membership))?.into())
+            (MEMBERSHIP_PAYLOAD, rmp_serde::to_vec_named(&SerializedMembership::from(membership))?.into())
         }
     };
     let mut header = [0; ENTRY_HEADER_BYTES];
@@ -63,9 +63,9 @@ fn decode_entry_with(body: &[u8], to_bytes: impl FnOnce(&[u8]) -> bytes::Bytes) 
     let rest = body.get(ENTRY_HEADER_BYTES..).unwrap_or_default();
     let payload: Payload = match kind {
         BLANK_PAYLOAD => EntryPayload::Blank,
-        COMMAND_PAYLOAD => EntryPayload::Normal(Proposal::from_stored(to_bytes(rest))),
+        COMMAND_PAYLOAD => EntryPayload::Normal(Proposal::from_encoded(to_bytes(rest))),
         MEMBERSHIP_PAYLOAD => {
-            let stored: StoredServers = rmp_serde::from_slice(rest).map_err(|error| error.to_string())?;
+            let stored: SerializedMembership = rmp_serde::from_slice(rest).map_err(|error| error.to_string())?;
             EntryPayload::Membership(stored.into_membership()?)
         }
         other => return Err(format!("its kind {other} is not known to this release: a newer one wrote it")),

@@ -93,7 +93,7 @@ pub(crate) struct LogContents {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     /// The id of the entry before the first one of the log.
-    pub(crate) previous: Option<LogId>,
+    pub(crate) before_first: Option<LogId>,
     pub(crate) positions: VecDeque<EntryPosition>,
     /// The last two memberships of the log.
     pub(crate) memberships: Vec<StoredMembership>,
@@ -103,7 +103,7 @@ pub(crate) struct LogContents {
 
 impl LogContents {
     pub(crate) fn first_index(&self) -> u64 {
-        self.previous.map_or(0, |id| id.index.saturating_add(1))
+        self.before_first.map_or(0, |id| id.index.saturating_add(1))
     }
     fn next_index(&self) -> u64 {
         self.first_index().saturating_add(self.positions.len() as u64)
@@ -111,7 +111,7 @@ impl LogContents {
     pub(crate) fn last(&self) -> Option<LogId> {
         match self.positions.back() {
             Some(position) => Some(log_id(position.term, self.next_index() - 1)),
-            None => self.previous,
+            None => self.before_first,
         }
     }
 }
@@ -206,10 +206,10 @@ impl Segments {
             offset: offset as u64,
             reason: reason.to_owned(),
         };
-        let position =
-            SegmentPosition { number, is_oldest: self.segments.is_empty(), is_newest, next_batch: self.next_batch };
+        let segment_order =
+            SegmentOrder { number, is_oldest: self.segments.is_empty(), is_newest, next_batch: self.next_batch };
         let ParsedSegment { header, end, next_batch, max_index } =
-            parse_segment(&bytes, &position, contents).map_err(|(offset, reason)| damaged(offset, &reason))?;
+            parse_segment(&bytes, &segment_order, contents).map_err(|(offset, reason)| damaged(offset, &reason))?;
         self.next_batch = next_batch;
         let mut segment = Segment { number, path: path.clone(), file, salt: header.salt, max_index };
         if is_newest {
@@ -283,7 +283,7 @@ impl Segments {
     }
 
     /// Writes and syncs changes in order, and returns the positions of the entries.
-    pub(crate) fn write(&mut self, changes: &[Change]) -> io::Result<Vec<EntryPosition>> {
+    pub(crate) fn write(&mut self, changes: &[LogChange]) -> io::Result<Vec<EntryPosition>> {
         if self.end_offset > self.max_segment_bytes {
             let number = self.newest_number() + 1;
             self.start_segment(number, self.last)?;
@@ -298,7 +298,7 @@ impl Segments {
                 self.start_batch();
             }
             match change {
-                Change::Entry(stored) => {
+                LogChange::Entry(stored) => {
                     let range = self.batch.push(self.salt, record::ENTRY_RECORD, &[&stored.header, &stored.payload]);
                     positions.push(EntryPosition {
                         segment: self.newest_number(),
@@ -311,15 +311,15 @@ impl Segments {
                         segment.max_index = segment.max_index.max(Some(stored.log_id.index));
                     }
                 }
-                Change::Vote(vote) => {
+                LogChange::Vote(vote) => {
                     self.batch.push(self.salt, record::VOTE_RECORD, &[&record::encode_vote(vote)]);
                     self.vote = Some(*vote);
                 }
-                Change::Committed(committed) => {
+                LogChange::Committed(committed) => {
                     self.batch.push(self.salt, record::COMMITTED_RECORD, &[&record::encode_log_id(*committed)]);
                     self.committed = Some(*committed);
                 }
-                Change::Truncate { retained_count, last } => {
+                LogChange::Truncate { retained_count, last } => {
                     self.batch.push(
                         self.salt,
                         record::TRUNCATE_RECORD,
@@ -405,7 +405,7 @@ impl Segments {
 
 /// A change to write to the log.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum LogChange {
     Entry(record::StoredEntry),
     Vote(Vote),
     Committed(LogId),
@@ -418,7 +418,7 @@ pub(crate) enum Change {
 
 /// A segment's place in the sequence of segments.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SegmentPosition {
+pub(crate) struct SegmentOrder {
     /// The number in its file name.
     pub(crate) number: u64,
     /// Whether it is the oldest segment.
@@ -443,21 +443,21 @@ pub(crate) struct ParsedSegment {
 /// Parses one segment into `contents` without I/O. The error is the offset and description of the corruption.
 pub(crate) fn parse_segment(
     bytes: &[u8],
-    segment_position: &SegmentPosition,
+    segment_order: &SegmentOrder,
     contents: &mut LogContents,
 ) -> Result<ParsedSegment, (usize, String)> {
     let damaged = |offset: usize, reason: &str| Err((offset, reason.to_owned()));
     let Some(header) = SegmentHeader::decode(bytes) else {
         return damaged(0, "its header is not that of a log segment");
     };
-    if header.number != segment_position.number {
+    if header.number != segment_order.number {
         return damaged(0, "it is the file of another segment");
     }
     let previous = header.previous.map(|(index, term)| log_id(term, index));
-    let mut next_batch = segment_position.next_batch;
-    if segment_position.is_oldest {
+    let mut next_batch = segment_order.next_batch;
+    if segment_order.is_oldest {
         next_batch = header.first_batch;
-        contents.previous = previous;
+        contents.before_first = previous;
     } else if header.first_batch != next_batch {
         return damaged(0, "the previous segment is truncated");
     } else if previous != contents.last() {
@@ -465,7 +465,7 @@ pub(crate) fn parse_segment(
             return damaged(0, "it does not follow the segment before it");
         }
         // A snapshot replaced all earlier entries.
-        contents.previous = previous;
+        contents.before_first = previous;
         contents.positions.clear();
         contents.memberships.clear();
     }
@@ -477,7 +477,7 @@ pub(crate) fn parse_segment(
         }
         for record in &batch.records {
             let body = record.body(bytes);
-            let record_location = (segment_position.number, record.range.start);
+            let record_location = (segment_order.number, record.range.start);
             replay_record(record.kind, body, record_location, record.range.len(), contents)
                 .map_err(|reason| (record.range.start, reason))?;
         }
@@ -488,7 +488,7 @@ pub(crate) fn parse_segment(
     let rest = bytes.get(batch_offset..).unwrap_or_default();
     let torn_bytes = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if torn_bytes > 0 {
-        if !segment_position.is_newest {
+        if !segment_order.is_newest {
             return damaged(batch_offset, "a write in the middle of the log is incomplete");
         }
         if let Some(later_offset) =
@@ -539,7 +539,7 @@ fn replay_record(
                 Some(retained_len) => contents.positions.truncate(usize::try_from(retained_len).unwrap_or(usize::MAX)),
                 // The truncated entries were in segments that have since been deleted after a snapshot.
                 None if retained_count == 0 || last.is_some() => {
-                    contents.previous = last;
+                    contents.before_first = last;
                     contents.positions.clear();
                 }
                 None => return Err(format!("it truncates the log at entry {retained_count}, which is missing")),

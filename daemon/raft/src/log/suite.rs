@@ -103,14 +103,25 @@ impl RaftStateMachine<RaftTypes> for SnapshotCopyingFsm {
 
 fn open(temp_dir: &TempDir) -> (WriterHandle, Log, Fsm) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let published = Arc::new(PublishedState::new(AppliedState::default()));
+    let published_state = Arc::new(PublishedState::new(AppliedState::default()));
     let (snapshots, _) =
         Snapshots::open(Arc::clone(&disk), &temp_dir.0.join("snapshots"), CommandSet::CURRENT).unwrap();
     let (directory, growth_notify) = (temp_dir.0.join("log"), (Arc::default(), u64::MAX));
-    let opened =
-        Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), growth_notify, false, LastSynced::default());
+    let opened = Log::open(
+        disk,
+        &directory,
+        (1, 1 << 20),
+        Arc::clone(&published_state),
+        growth_notify,
+        false,
+        LastSynced::default(),
+    );
     let (log, writer, _) = opened.unwrap();
-    (writer, log, Fsm::start(published, Arc::new(snapshots), Runtime::real(1).clock, false).unwrap())
+    (
+        writer,
+        log,
+        Fsm::start(published_state, Arc::new(snapshots), Runtime::with_blocking_threads(1).clock, false).unwrap(),
+    )
 }
 
 struct DiskStoreBuilder;

@@ -45,7 +45,7 @@ pub(super) async fn send(
     let build_chunk = |offset, data: Vec<u8>| SnapshotChunk {
         header: peer.shared.request_header(peer.id),
         vote: (&vote).into(),
-        last_log_id: wire::wire_id(snapshot.meta.last_log_id),
+        last_log_id: wire::to_wire_log_id(snapshot.meta.last_log_id),
         size,
         file_checksum,
         offset,

@@ -25,7 +25,7 @@ impl RaftNode {
         if applied.restoring || self.is_writing_snapshot.swap(true, Ordering::SeqCst) {
             return;
         }
-        self.appended_at_snapshot = appended_bytes;
+        self.appended_bytes_at_snapshot = appended_bytes;
         // A snapshot that fills the disk would stop the log too, so prefer a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
         if self.config.disk.free_bytes(&self.data_dir.snapshots).is_ok_and(|free| free < needed) {
@@ -52,7 +52,7 @@ impl RaftNode {
         });
     }
 
-    pub(super) async fn after_snapshot(&self, core: &Core) {
+    pub(super) async fn notify_snapshot_written(&self, core: &Core) {
         notify_snapshot(core, &self.shared.snapshots).await;
     }
 
@@ -62,7 +62,7 @@ impl RaftNode {
             (Arc::clone(&self.shared.snapshots), self.shared.published_state.applied.load_full());
         let now = self.config.runtime.clock.now();
         let written = self.shared.run_blocking(move || snapshots.write(&applied, now)).await;
-        written.map_err(|error| SnapshotError::Start(error.to_string()))?.map(|file| file.index())
+        written.map_err(|error| SnapshotError::Interrupted(error.to_string()))?.map(|file| file.index())
     }
 
     /// Replaces the state with a restored one, at the index after the last entry. The log restarts after it, so a crash
@@ -107,7 +107,7 @@ impl RaftNode {
         let applied = AppliedState { state: Arc::new(state), last_log_id, membership, restoring: false };
         let (snapshots, applied_copy) = (Arc::clone(&self.shared.snapshots), applied.clone());
         let written = self.shared.run_blocking(move || snapshots.write(&applied_copy, now)).await;
-        written.map_err(|error| SnapshotError::Start(error.to_string()))??;
+        written.map_err(|error| SnapshotError::Interrupted(error.to_string()))??;
         let installed = self.fsm.install(applied).await;
         installed.map_err(|source| SnapshotError::Io { operation: "install the restored state", source })?;
         Ok(index)

@@ -54,7 +54,7 @@ impl RaftNode {
                 }
             });
         }
-        self.finish_joint_consensus(core, &metrics, is_leader && is_caught_up);
+        self.finish_joint_configuration(core, &metrics, is_leader && is_caught_up);
         let leads_other_voters = is_leader && metrics.membership_config.voter_ids().nth(1).is_some();
         let has_quorum = if leads_other_voters {
             metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.into_inner().elapsed() < QUORUM_TIMEOUT)
@@ -70,7 +70,7 @@ impl RaftNode {
                 let elapsed =
                     metrics.last_quorum_acked.map(|acked_at| acked_at.into_inner().elapsed()).unwrap_or_default();
                 let now = Instant::now();
-                self.shared.record_contact(now.checked_sub(elapsed).unwrap_or(now));
+                self.shared.record_leader_contact(now.checked_sub(elapsed).unwrap_or(now));
             }
             if changed {
                 *published = current;
@@ -97,7 +97,7 @@ impl RaftNode {
 
     /// Completes an abandoned joint configuration. A change of voters takes two entries, and if the previous leader or
     /// the caller went away after the first, the current leader writes the second.
-    fn finish_joint_consensus(
+    fn finish_joint_configuration(
         &mut self,
         core: &Core,
         metrics: &openraft::RaftMetrics<crate::types::RaftTypes>,
@@ -140,10 +140,10 @@ impl RaftNode {
             latest_membership.membership().nodes().map(|(id, server)| (*id, server.clone())).collect();
         // A single server needs no timer ticks, so it never wakes while idle.
         core.raft.runtime_config().tick(!(is_leader && servers.len() == 1));
-        if !self.data_dir.was_member()
+        if !self.data_dir.log_held_entries()
             && !core.log.is_empty()
             && core.log.last().is_some()
-            && let Err(error) = self.data_dir.mark_member(&*self.config.disk)
+            && let Err(error) = self.data_dir.mark_log_held_entries(&*self.config.disk)
         {
             tracing::warn!(%error, "cannot write the file that marks this server as a member");
         }
@@ -157,7 +157,7 @@ impl RaftNode {
             let text = format!(
                 "this server ({}, {id}) was removed from the cluster at log entry {membership_index}: it can join again with its \
                  current data",
-                self.shared.local.name
+                self.shared.local_server.name
             );
             self.is_member = false;
             self.shared.exclude(RejectReason::Removed, &text);

@@ -23,7 +23,7 @@ use crate::log::{Log, LogSummary};
 use crate::membership::is_sole_voter;
 use crate::network::Network;
 use crate::recovery::{self, MembershipOverride, OverrideSource};
-use crate::shared::{Consensus, Core};
+use crate::shared::{Core, OpenRaft};
 use crate::types::{LogId, Membership};
 use crate::wire::RejectReason;
 
@@ -59,7 +59,7 @@ impl RaftNode {
         let published_state = Arc::clone(&self.shared.published_state);
         let checksum_salt = self.config.runtime.random.next_u64() as u32;
         let applied_before = published_state.applied_count();
-        let growth_notify = (Arc::clone(&self.shared.growth_notify), self.config.limits.snapshot_bytes.max(1));
+        let growth_notify = (Arc::clone(&self.shared.log_growth_notify), self.config.limits.snapshot_bytes.max(1));
         let disk = Arc::clone(&self.config.disk);
         let (log, writer, mut log_summary) = Log::open(
             disk,
@@ -85,14 +85,14 @@ impl RaftNode {
             log_summary.memberships =
                 log_summary.memberships.into_iter().map(|stored| membership_override.apply_to_stored(stored)).collect();
             if origin == OverrideSource::PeersFile {
-                self.recover(&membership_override).await?;
+                self.apply_peers_file(&membership_override).await?;
             }
             log.override_membership(membership_override);
         }
         let membership = self.latest_membership(&log_summary);
         let is_fresh = log_summary.is_new && applied_before == 0;
         let bootstraps_alone = is_fresh && self.config.bootstrap == Bootstrap::SingleServer;
-        if is_fresh && self.data_dir.was_member() {
+        if is_fresh && self.data_dir.log_held_entries() {
             if bootstraps_alone {
                 return Err(OpenError::LogLost { path: self.data_dir.path().to_owned() });
             }
@@ -101,7 +101,7 @@ impl RaftNode {
                  it from the cluster (operator raft remove-peer -peer-id {}), clear the directory, and let it join \
                  as a new server",
                 self.data_dir.path().display(),
-                self.shared.local.name,
+                self.shared.local_server.name,
                 self.shared.id
             );
             self.shared.exclude(RejectReason::LostLog, &message);
@@ -133,7 +133,7 @@ impl RaftNode {
         let is_applied_past_log = log_summary.last_log_id < published_state.applied.load().last_log_id;
         let (drop_guard, fsm_dropped) = mpsc::channel(1);
         let build_result =
-            Consensus::build(self.shared.id, config, network, log.clone(), self.fsm.with_drop_guard(drop_guard)).await;
+            OpenRaft::build(self.shared.id, config, network, log.clone(), self.fsm.with_drop_guard(drop_guard)).await;
         let raft = build_result.map_err(|error| to_open_error(error.to_string()))?;
         if is_applied_past_log {
             // openraft has restarted the log after the snapshot, so older snapshots are no longer usable.
@@ -162,7 +162,7 @@ impl RaftNode {
             metrics.running_state.map_err(|error| to_open_error(error.to_string()))?;
         }
         let core = Arc::new(Core { raft, log });
-        self.appended_at_snapshot = 0;
+        self.appended_bytes_at_snapshot = 0;
         let recovery = RecoveryInfo {
             index: *published_state.index.borrow(),
             snapshot_index: self.shared.snapshots.newest().map(|file| file.index()),
@@ -177,7 +177,7 @@ impl RaftNode {
 
     /// Applies a new `peers.json`, the operator's recovery from quorum loss: rewrites the snapshot with its membership,
     /// then renames the file.
-    async fn recover(&mut self, membership_override: &MembershipOverride) -> Result<(), OpenError> {
+    async fn apply_peers_file(&mut self, membership_override: &MembershipOverride) -> Result<(), OpenError> {
         let previous = self.shared.published_state.applied.load_full();
         if previous.last_log_id.is_some() {
             let applied = AppliedState {
@@ -226,7 +226,11 @@ impl RaftNode {
 
     fn lost_entries_error(&self, found: Option<LogId>, acknowledged: Option<LogId>) -> OpenError {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        OpenError::EntriesLost { log: self.data_dir.log.clone(), found: index(found), applied: index(acknowledged) }
+        OpenError::EntriesLost {
+            log: self.data_dir.log.clone(),
+            found: index(found),
+            acknowledged: index(acknowledged),
+        }
     }
 
     /// Writes a snapshot if the log ends before the applied index. openraft then restarts the log after it.

@@ -14,7 +14,7 @@ use super::*;
 use crate::disk::{Durability, RealDisk};
 use crate::handle::Raft;
 use crate::log::record;
-use crate::log::segments::{Change, Segments};
+use crate::log::segments::{LogChange, Segments};
 use crate::membership::Server;
 use crate::node::start::wait_with_warnings;
 use crate::testing::TempDir;
@@ -23,7 +23,8 @@ use crate::types::{Entry, Proposal, log_id};
 #[tokio::test]
 async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
     let temp_dir = TempDir::new("unknown");
-    let config = || Config::new(temp_dir.0.clone(), Server::default(), Durability::NoSync, Runtime::real(1));
+    let config =
+        || Config::new(temp_dir.0.clone(), Server::default(), Durability::NoSync, Runtime::with_blocking_threads(1));
     let (raft, _) = Raft::open(config()).await.unwrap();
     let last_index = raft.propose(Command::Noop).await.unwrap().index;
     let term = raft.leadership().borrow().term;
@@ -31,9 +32,9 @@ async fn entry_of_a_newer_release_halts_the_server_and_is_not_skipped() {
     let (mut log, _) = Segments::open(Arc::new(RealDisk::default()), &temp_dir.0.join("log"), 1, 1 << 20).unwrap();
     let mut encoded_unknown_command = 7_i64.to_le_bytes().to_vec();
     rmp_serde::encode::write_named(&mut encoded_unknown_command, "Teleport").unwrap();
-    let payload = openraft::EntryPayload::Normal(Proposal::from_stored(encoded_unknown_command.into()));
+    let payload = openraft::EntryPayload::Normal(Proposal::from_encoded(encoded_unknown_command.into()));
     let entry = Entry { log_id: log_id(term, last_index + 1), payload };
-    log.write(&[Change::Entry(record::encode_entry(&entry).unwrap())]).unwrap();
+    log.write(&[LogChange::Entry(record::encode_entry(&entry).unwrap())]).unwrap();
     drop(log);
     for _ in 0..2 {
         let text = Raft::open(config()).await.unwrap_err().to_string();

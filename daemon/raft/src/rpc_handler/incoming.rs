@@ -1,7 +1,7 @@
 //! Receives a snapshot from the leader.
 //!
 //! Chunks are written to a temporary file, which is verified as a whole and then passed to openraft, which renames it
-//! into place (`Snapshots::adopt`). A new transfer replaces an unfinished one.
+//! into place (`Snapshots::move_into_place`). A new transfer replaces an unfinished one.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,9 +13,9 @@ use openraft::storage::Snapshot;
 use tokio::sync::Mutex;
 
 use crate::disk::{DiskFile, OpenMode};
+use crate::disk_space::ByteSize;
 use crate::shared::{Core, NodeShared};
 use crate::snapshots::{self, SnapshotFile};
-use crate::space::ByteSize;
 use crate::types::Vote;
 use crate::wire::{Reply, SnapshotChunk, SnapshotChunkResponse, WireLogId};
 
@@ -58,7 +58,7 @@ pub(super) async fn receive_chunk(
     if leader_vote < local_vote {
         return Reply::Accepted(response(0));
     }
-    shared.record_contact(tokio::time::Instant::now());
+    shared.record_leader_contact(tokio::time::Instant::now());
     let response = |next_offset| SnapshotChunkResponse {
         vote: (&leader_vote).into(),
         next_offset,

@@ -36,17 +36,17 @@ impl Drop for OrderGuard {
 
 impl AppendOrder {
     /// Waits until the preceding appends of the stream have been submitted.
-    pub(crate) async fn wait_for_predecessors(&self, sender: u64, stream: u64, sequence: u64) -> OrderGuard {
+    pub(crate) async fn wait_for_predecessors(&self, sender_instance: u64, stream: u64, sequence: u64) -> OrderGuard {
         let next = {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            match streams.iter().rev().find(|(key, _)| *key == (sender, stream)) {
+            match streams.iter().rev().find(|(key, _)| *key == (sender_instance, stream)) {
                 Some((_, next)) => Arc::clone(next),
                 None => {
                     let next = NextSequence::default();
                     if streams.len() == MAX_STREAMS {
                         streams.pop_front();
                     }
-                    streams.push_back(((sender, stream), Arc::clone(&next)));
+                    streams.push_back(((sender_instance, stream), Arc::clone(&next)));
                     next
                 }
             }

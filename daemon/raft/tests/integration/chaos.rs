@@ -7,14 +7,14 @@ use std::time::Duration;
 use nomadd_raft::Raft;
 
 use crate::cluster::Cluster;
-use crate::support::{upsert_with_description, wait_until};
+use crate::support::{upsert_namespace_with_description, wait_until};
 
 /// The minimum number of faults. More are injected until the writers have made enough progress.
 const ROUNDS: u64 = 12;
 const WRITERS: u64 = 4;
 
 /// The value of a writer's key (a namespace's name): the highest number written to its description.
-fn value(raft: &Raft, key: &str) -> u64 {
+fn stored_number(raft: &Raft, key: &str) -> u64 {
     raft.state().namespace(key).and_then(|found| found.description.parse().ok()).unwrap_or(0)
 }
 
@@ -35,7 +35,7 @@ async fn write(
             continue;
         };
         // The future owns the handle, so that a killed server is released with it.
-        let command = upsert_with_description(&key, &number.to_string());
+        let command = upsert_namespace_with_description(&key, &number.to_string());
         let proposal = async move { raft.propose(command).await };
         match tokio::time::timeout(Duration::from_secs(1), proposal).await {
             Ok(Ok(_)) => last_acked.store(number, Ordering::SeqCst),
@@ -114,15 +114,15 @@ async fn acknowledged_writes_reach_every_server_despite_faults() {
             wait_until("every writer makes progress", made_progress).await;
         }
     }
-    cluster.write("the end").await;
+    cluster.create_namespace("the end").await;
     stop.store(true, Ordering::SeqCst);
     futures_util::future::join_all(writers).await.into_iter().for_each(Result::unwrap);
     let acknowledged: Vec<u64> = last_acked.iter().map(|acked| acked.load(Ordering::SeqCst)).collect();
-    cluster.write("after the end").await;
+    cluster.create_namespace("after the end").await;
     cluster.wait_applied_everywhere("after the end").await;
     for (writer, number) in acknowledged.iter().enumerate() {
         let key = format!("writer-{writer}");
-        let found: Vec<u64> = cluster.nodes.iter().map(|node| value(node.raft(), &key)).collect();
+        let found: Vec<u64> = cluster.nodes.iter().map(|node| stored_number(node.raft(), &key)).collect();
         assert!(found.iter().all(|server_value| server_value == &found[0]), "{key} differs: {found:?}");
         assert!(found[0] >= *number, "{key} is {found:?}, {number} was acknowledged");
     }
@@ -151,7 +151,7 @@ async fn bench_durable_writes_with_three_servers() {
             tokio::spawn(async move {
                 let mut written = 0_u64;
                 while started.elapsed() < Duration::from_secs(4) {
-                    raft.propose(upsert_with_description(&format!("w{writer}"), &text)).await.unwrap();
+                    raft.propose(upsert_namespace_with_description(&format!("w{writer}"), &text)).await.unwrap();
                     written += 1;
                 }
                 written

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use nomadd_raft::disk::{Faults, FaultyDisk, RealDisk};
 use nomadd_raft::{Bootstrap, Config, Durability, Peers, ProposeError, Raft, Server, ServerId};
-use nomadd_rpc::{Connection, Method, RpcError, Tunnel, TunnelHello, Updates};
+use nomadd_rpc::{Connection, Method, RpcError, Tunnel, TunnelHello, UpdateStream};
 use nomadd_runtime::Runtime;
 use tokio::runtime::RuntimeFlavor;
 
-use crate::support::{DEADLINE, TempDirectory, has_namespace, open, upsert, wait_until};
+use crate::support::{TempDirectory, WAIT_TIMEOUT, has_namespace, open_raft, upsert_namespace, wait_until};
 
 /// The simulated network: the listeners by address, and the links that are cut.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl Connection for Link {
             reason: "the handler task ended".into(),
         })?
     }
-    async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<Updates, RpcError> {
+    async fn subscribe(&self, _: Method, _: Vec<u8>) -> Result<UpdateStream, RpcError> {
         Err(RpcError::Busy)
     }
     async fn tunnel(&self, _: TunnelHello) -> Result<Tunnel, RpcError> {
@@ -149,7 +149,7 @@ impl Cluster {
         // Bootstrap contacts every server, which can time out on a busy host.
         let started = Instant::now();
         while let Err(error) = cluster.nodes[0].raft().bootstrap(members.clone()).await {
-            assert!(started.elapsed() < DEADLINE, "{error}");
+            assert!(started.elapsed() < WAIT_TIMEOUT, "{error}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         cluster.leader().await;
@@ -175,7 +175,7 @@ impl Cluster {
         let node = &self.nodes[index];
         let (runtime, durability) = match self.simulation_seed {
             Some(seed) => (Runtime::simulated(seed * 10 + index as u64 + node.starts * 1000), Durability::NoSync),
-            None => (Runtime::real(2), Durability::Sync),
+            None => (Runtime::with_blocking_threads(2), Durability::Sync),
         };
         let mut config = Config::new(node.directory.0.clone(), node.server.clone(), durability, runtime);
         config.limits.min_free_bytes = 0;
@@ -188,7 +188,7 @@ impl Cluster {
     }
     /// Opens a server's data directory and registers it in the network.
     pub async fn start(&mut self, index: usize) {
-        let (raft, _) = open(self.config(index)).await.unwrap();
+        let (raft, _) = open_raft(self.config(index)).await.unwrap();
         self.links.listen(&self.nodes[index].server.address, &raft);
         self.nodes[index].raft = Some(raft);
         self.nodes[index].starts += 1;
@@ -263,7 +263,7 @@ impl Cluster {
     }
     /// Creates the namespace `name` through the current leader, retrying until it succeeds, and returns how long that
     /// took.
-    pub async fn write(&self, name: &str) -> Duration {
+    pub async fn create_namespace(&self, name: &str) -> Duration {
         let (started, mut timeout) = (Instant::now(), Duration::from_millis(500));
         loop {
             for node in &self.nodes {
@@ -271,7 +271,7 @@ impl Cluster {
                 if !raft.leadership().borrow().is_leader {
                     continue;
                 }
-                let result = tokio::time::timeout(timeout, raft.propose(upsert(name))).await;
+                let result = tokio::time::timeout(timeout, raft.propose(upsert_namespace(name))).await;
                 match result {
                     Ok(Ok(_)) => return started.elapsed(),
                     Ok(Err(
@@ -282,7 +282,7 @@ impl Cluster {
                     Ok(Err(other)) => panic!("{other}"),
                 }
             }
-            assert!(started.elapsed() < DEADLINE, "no leader accepted {name}");
+            assert!(started.elapsed() < WAIT_TIMEOUT, "no leader accepted {name}");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }

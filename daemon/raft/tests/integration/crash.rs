@@ -12,7 +12,7 @@ use std::time::Duration;
 use nomadd_raft::disk::RealDisk;
 use nomadd_raft::{Config, Durability, Raft};
 
-use crate::support::{TempDirectory, config_at, open, upsert_with_description};
+use crate::support::{TempDirectory, config_at, open_raft, upsert_namespace_with_description};
 
 const DIRECTORY_ENV: &str = "NOMADD_RAFT_KILLED_DIRECTORY";
 const SYNC_ENV: &str = "NOMADD_RAFT_KILLED_SYNC";
@@ -44,7 +44,7 @@ fn a_child_that_writes_until_it_is_killed() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let durability = if std::env::var_os(SYNC_ENV).is_some() { Durability::Sync } else { Durability::NoSync };
-        let (raft, _) = open(small_config(Path::new(&directory), durability)).await.unwrap();
+        let (raft, _) = open_raft(small_config(Path::new(&directory), durability)).await.unwrap();
         let report = Arc::new(|line: String| std::io::stdout().lock().write_all(line.as_bytes()).unwrap());
         report("\nready\n".to_owned());
         let writers = (0..WRITERS).map(|writer| {
@@ -54,7 +54,8 @@ fn a_child_that_writes_until_it_is_killed() {
                 let mut number = value(&raft, &key).unwrap_or(0);
                 loop {
                     number += 1;
-                    let committed = raft.propose(upsert_with_description(&key, &number.to_string())).await.unwrap();
+                    let committed =
+                        raft.propose(upsert_namespace_with_description(&key, &number.to_string())).await.unwrap();
                     report(format!("ack {key} {number} {}\n", committed.index));
                 }
             })
@@ -82,11 +83,11 @@ fn spawn(directory: &Path, durability: Durability) -> Child {
 async fn everything_acknowledged_survives_kill_9_at_any_instant() {
     let directory = TempDirectory::new();
     let mut acknowledged: BTreeMap<String, u64> = BTreeMap::new();
-    let (mut last_index, mut total_acknowledged, mut torn_write_count, mut from_snapshot) = (0, 0_u64, 0, 0);
+    let (mut last_index, mut total_acknowledged, mut torn_write_count, mut snapshot_start_count) = (0, 0_u64, 0, 0);
     // The delays are a fixed sequence, but what they interrupt differs between runs.
     let mut random: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut round = 0;
-    while round < ROUNDS || total_acknowledged <= u64::from(ROUNDS) || from_snapshot == 0 {
+    while round < ROUNDS || total_acknowledged <= u64::from(ROUNDS) || snapshot_start_count == 0 {
         assert!(round < 10 * ROUNDS, "the child writes too little to prove anything");
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let delay = Duration::from_micros((random >> 33) % 12_000);
@@ -123,19 +124,20 @@ async fn everything_acknowledged_survives_kill_9_at_any_instant() {
                 total_acknowledged += 1;
             }
         }
-        let (raft, recovered) =
-            open(small_config(&directory.0, durability)).await.unwrap_or_else(|error| panic!("round {round}: {error}"));
+        let (raft, recovered) = open_raft(small_config(&directory.0, durability))
+            .await
+            .unwrap_or_else(|error| panic!("round {round}: {error}"));
         for (key, number) in &acknowledged {
             let found = value(&raft, key);
             assert!(found >= Some(*number), "round {round}: {key} is {found:?}, {number} was acknowledged");
         }
         assert!(recovered.index > last_index, "round {round}: {recovered:?} after index {last_index}");
         torn_write_count += u32::from(recovered.torn_bytes > 0);
-        from_snapshot += u32::from(recovered.snapshot_index.is_some());
+        snapshot_start_count += u32::from(recovered.snapshot_index.is_some());
         raft.shutdown().await;
         round += 1;
     }
     eprintln!(
-        "{round} kills: {total_acknowledged} writes acknowledged, none lost; {torn_write_count} torn writes cut, {from_snapshot} starts from a snapshot"
+        "{round} kills: {total_acknowledged} writes acknowledged, none lost; {torn_write_count} torn writes cut, {snapshot_start_count} starts from a snapshot"
     );
 }

@@ -7,7 +7,7 @@
 use nomadd_raft::{Bootstrap, MembershipError, OpenError, PeerHealth, Raft, Server};
 
 use crate::cluster::Cluster;
-use crate::support::{has_namespace, upsert, wait_until};
+use crate::support::{has_namespace, upsert_namespace, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn one_server_grows_to_three_and_shrinks_to_one() {
@@ -18,7 +18,7 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
     for name in ["s0", "s1", "s2"] {
         cluster.add(name).await;
     }
-    cluster.write("alone").await;
+    cluster.create_namespace("alone").await;
     let members = cluster.members();
     let first = cluster.nodes[0].raft().clone();
     for (id, server) in &members[1..] {
@@ -35,7 +35,7 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
     assert!(first.configuration().members.iter().all(|member| member.voter));
     drop(first);
     cluster.kill(0);
-    cluster.write("without the first").await;
+    cluster.create_namespace("without the first").await;
     cluster.restart(0).await;
     cluster.wait_applied_everywhere("without the first").await;
     let leader = cluster.leader().await;
@@ -47,7 +47,7 @@ async fn one_server_grows_to_three_and_shrinks_to_one() {
         raft.remove_server(members[*other].0).await.unwrap();
     }
     assert!(matches!(raft.remove_server(raft.id()).await, Err(MembershipError::LastVoter { .. })));
-    cluster.write("alone again").await;
+    cluster.create_namespace("alone again").await;
     for other in &others {
         let removed = cluster.nodes[*other].raft();
         removed.wait_until_removed().await;
@@ -83,7 +83,7 @@ async fn abandoned_joint_configuration_is_completed() {
     let result = tokio::time::timeout(std::time::Duration::from_millis(300), raft.promote(&[id])).await;
     assert!(result.is_err(), "{result:?}");
     cluster.links.heal();
-    cluster.write("half-way").await;
+    cluster.create_namespace("half-way").await;
     // Until the change is complete, both old voters are needed.
     let voters = |raft: &Raft| raft.configuration().members.iter().filter(|member| member.voter).count();
     let is_complete =
@@ -91,7 +91,7 @@ async fn abandoned_joint_configuration_is_completed() {
     wait_until("the change is finished", is_complete).await;
     drop(raft);
     cluster.kill(1 - leader);
-    cluster.write("with one of the voters before").await;
+    cluster.create_namespace("with one of the voters before").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,7 +102,7 @@ async fn server_removed_while_offline_learns_of_it_and_stops_voting() {
     let id = cluster.nodes[offline].raft().id();
     cluster.kill(offline);
     cluster.nodes[leader].raft().remove_server(id).await.unwrap();
-    cluster.write("without it").await;
+    cluster.create_namespace("without it").await;
     cluster.restart(offline).await;
     wait_until("the server learns that it was removed", || cluster.nodes[offline].raft().exclusion_reason().is_some())
         .await;
@@ -119,7 +119,7 @@ async fn server_removed_while_offline_learns_of_it_and_stops_voting() {
         || cluster.nodes[leader].raft().peer_health().iter().any(|peer| peer.id == id && peer.last_contact.is_some());
     wait_until("the leader is in contact with the learner", is_in_contact).await;
     cluster.nodes[leader].raft().promote(&[id]).await.unwrap();
-    cluster.write("with it again").await;
+    cluster.create_namespace("with it again").await;
     cluster.wait_applied_everywhere("with it again").await;
 }
 
@@ -135,19 +135,19 @@ async fn voter_needed_for_quorum_is_removed_only_after_the_dead_one() {
         |peer: &PeerHealth| peer.id == dead_id && peer.last_contact.is_none_or(|since| since.as_secs() > 2);
     wait_until("the leader loses contact with the dead voter", || raft.peer_health().iter().any(has_lost_contact))
         .await;
-    let removed = tokio::time::timeout(crate::support::DEADLINE, raft.remove_server(needed_id)).await;
+    let removed = tokio::time::timeout(crate::support::WAIT_TIMEOUT, raft.remove_server(needed_id)).await;
     let error = removed.expect("the removal must not hang").unwrap_err().to_string();
     assert!(error.contains(&cluster.nodes[dead].server.name) && error.contains("first remove"), "{error}");
-    cluster.write("with the majority").await;
+    cluster.create_namespace("with the majority").await;
     raft.remove_server(dead_id).await.unwrap();
     raft.remove_server(needed_id).await.unwrap();
-    cluster.write("alone").await;
+    cluster.create_namespace("alone").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("before").await;
+    cluster.create_namespace("before").await;
     cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
@@ -161,7 +161,7 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     cluster.start(lost).await;
     let reason = cluster.nodes[lost].raft().exclusion_reason().unwrap();
     assert!(reason.contains("is empty") && reason.contains("operator raft remove-peer"), "{reason}");
-    cluster.write("meanwhile").await;
+    cluster.create_namespace("meanwhile").await;
     assert!(!has_namespace(cluster.nodes[lost].raft(), "meanwhile"), "nothing is replicated to it");
 
     // The whole directory is lost, which gives a new id under the old name.
@@ -183,7 +183,7 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
     })
     .await;
     raft.promote(&[id]).await.unwrap();
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     cluster.wait_applied_everywhere("after").await;
     assert_eq!(cluster.nodes[lost].raft().exclusion_reason(), None);
 }
@@ -191,7 +191,7 @@ async fn server_that_lost_its_disk_is_rejected_until_it_is_removed() {
 #[tokio::test(start_paused = true)]
 async fn server_with_an_old_copy_of_its_directory_is_detected() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("before").await;
+    cluster.create_namespace("before").await;
     cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let reverted = (leader + 1) % 3;
@@ -201,7 +201,7 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     assert!(std::process::Command::new("cp").arg("-a").arg(&directory).arg(&copy).status().unwrap().success());
     cluster.start(reverted).await;
     for number in 0..20 {
-        cluster.write(&format!("n{number}")).await;
+        cluster.create_namespace(&format!("n{number}")).await;
     }
     cluster.wait_applied_everywhere("n19").await;
     let previous_leader = cluster.leader().await;
@@ -215,7 +215,7 @@ async fn server_with_an_old_copy_of_its_directory_is_detected() {
     wait_until("the server is excluded", || cluster.nodes[reverted].raft().exclusion_reason().is_some()).await;
     let reason = cluster.nodes[reverted].raft().exclusion_reason().unwrap();
     assert!(reason.contains("lost entries that it had acknowledged"), "{reason}");
-    cluster.write("the other servers continue").await;
+    cluster.create_namespace("the other servers continue").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,7 +225,7 @@ async fn stale_copy_from_before_other_servers_joined_is_excluded() {
     })
     .await;
     cluster.add("s0").await;
-    cluster.write("alone").await;
+    cluster.create_namespace("alone").await;
     cluster.stop(0).await;
     let directory = cluster.nodes[0].directory.0.clone();
     let copy = directory.with_extension("copy");
@@ -245,7 +245,7 @@ async fn stale_copy_from_before_other_servers_joined_is_excluded() {
     .await;
     first.promote(&[members[1].0, members[2].0]).await.unwrap();
     drop(first);
-    cluster.write("together").await;
+    cluster.create_namespace("together").await;
     cluster.wait_applied_everywhere("together").await;
     cluster.kill(0);
     cluster.stop(2).await;
@@ -265,7 +265,7 @@ async fn stale_copy_from_before_other_servers_joined_is_excluded() {
     wait_until("the server is excluded", || stale_raft.exclusion_reason().is_some() && !stale_raft.is_leader()).await;
     let reason = stale_raft.exclusion_reason().unwrap();
     assert!(reason.contains("is an old copy"), "{reason}");
-    cluster.write("without it").await;
+    cluster.create_namespace("without it").await;
     let has_all =
         |index: usize| ["together", "without it"].iter().all(|name| has_namespace(cluster.nodes[index].raft(), name));
     wait_until("the other servers continue", || has_all(1) && has_all(2)).await;
@@ -275,7 +275,7 @@ async fn stale_copy_from_before_other_servers_joined_is_excluded() {
 #[tokio::test(start_paused = true)]
 async fn copied_directory_is_rejected_and_the_original_continues() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("before").await;
+    cluster.create_namespace("before").await;
     cluster.wait_applied_everywhere("before").await;
     let leader = cluster.leader().await;
     let original = (leader + 1) % 3;
@@ -287,7 +287,7 @@ async fn copied_directory_is_rejected_and_the_original_continues() {
     std::fs::remove_dir_all(&to).unwrap();
     assert!(std::process::Command::new("cp").arg("-a").arg(&from).arg(&to).status().unwrap().success());
     cluster.start(original).await;
-    cluster.write("original is back").await;
+    cluster.create_namespace("original is back").await;
     cluster.wait_applied_everywhere("original is back").await;
     cluster.start(copied).await;
     assert_eq!(cluster.nodes[copied].raft().id(), cluster.nodes[original].raft().id());
@@ -299,7 +299,7 @@ async fn copied_directory_is_rejected_and_the_original_continues() {
     let reason = cluster.nodes[copied].raft().exclusion_reason().unwrap();
     assert!(reason.contains("was copied"), "{reason}");
     assert!(cluster.nodes[original].raft().exclusion_reason().is_none());
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     wait_until("the original has the new write", || has_namespace(cluster.nodes[original].raft(), "after")).await;
 }
 
@@ -314,7 +314,7 @@ async fn a_server_that_moved_is_reached_at_its_new_address() {
     let leader = cluster.leader().await;
     let (id, server) = (cluster.nodes[moved].raft().id(), cluster.nodes[moved].server.clone());
     cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
-    cluster.write("there").await;
+    cluster.create_namespace("there").await;
     cluster.wait_applied_everywhere("there").await;
     assert!(cluster.nodes[moved].raft().exclusion_reason().is_none());
 }
@@ -335,7 +335,7 @@ async fn servers_that_all_moved_elect_a_leader_with_discovered_addresses() {
             node.raft().use_discovered_address(*id, server.clone()).await.unwrap();
         }
     }
-    cluster.write("there").await;
+    cluster.create_namespace("there").await;
     let leader = cluster.leader().await;
     for (id, server) in members {
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
@@ -352,7 +352,7 @@ async fn servers_that_all_moved_elect_a_leader_with_discovered_addresses() {
         let leader = cluster.leader().await;
         let (id, server) = cluster.members()[moved].clone();
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
-        cluster.write(name).await;
+        cluster.create_namespace(name).await;
         cluster.wait_applied_everywhere(name).await;
     }
 }
@@ -371,7 +371,7 @@ async fn leader_that_moved_updates_its_own_address() {
     cluster.add("s1").await;
     let (id, server) = cluster.members()[1].clone();
     raft.add_learner(id, server).await.unwrap();
-    cluster.write("there").await;
+    cluster.create_namespace("there").await;
     cluster.wait_applied_everywhere("there").await;
 }
 
@@ -379,7 +379,7 @@ async fn leader_that_moved_updates_its_own_address() {
 async fn peers_json_recovers_a_lost_quorum_with_all_acknowledged_writes() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
     for number in 0..10 {
-        cluster.write(&format!("n{number}")).await;
+        cluster.create_namespace(&format!("n{number}")).await;
     }
     let leader = cluster.leader().await;
     let survivor_id = cluster.nodes[leader].raft().id();
@@ -403,7 +403,7 @@ async fn peers_json_recovers_a_lost_quorum_with_all_acknowledged_writes() {
     assert!(raft.leadership().borrow().is_leader);
     assert_eq!(raft.configuration().members.len(), 1);
     assert!((0..10).all(|number| has_namespace(raft, &format!("n{number}"))));
-    raft.propose(upsert("after")).await.unwrap();
+    raft.propose(upsert_namespace("after")).await.unwrap();
     cluster.stop(leader).await;
     cluster.start(leader).await;
     assert!(has_namespace(cluster.nodes[leader].raft(), "after"));
@@ -412,13 +412,13 @@ async fn peers_json_recovers_a_lost_quorum_with_all_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_of_two_servers_keeps_the_longer_log() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("all").await;
+    cluster.create_namespace("all").await;
     cluster.wait_applied_everywhere("all").await;
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
     cluster.kill(lagging);
     for number in 0..10 {
-        cluster.write(&format!("n{number}")).await;
+        cluster.create_namespace(&format!("n{number}")).await;
     }
     let members: Vec<String> = [leader, lagging]
         .iter()
@@ -436,7 +436,7 @@ async fn recovery_of_two_servers_keeps_the_longer_log() {
             .unwrap();
         cluster.restart(index).await;
     }
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     cluster.wait_applied_everywhere("after").await;
     for index in [leader, lagging] {
         let raft = cluster.nodes[index].raft();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nomadd_raft::{ProposeError, Role};
 
 use crate::cluster::Cluster;
-use crate::support::{DEADLINE, has_namespace, upsert, upsert_with_description, wait_until};
+use crate::support::{WAIT_TIMEOUT, has_namespace, upsert_namespace, upsert_namespace_with_description, wait_until};
 
 #[tokio::test(start_paused = true)]
 async fn three_servers_bootstrap_replicate_and_keep_their_state_across_a_restart() {
@@ -26,11 +26,11 @@ async fn three_servers_bootstrap_replicate_and_keep_their_state_across_a_restart
     let conflicting_bootstrap = cluster.nodes[leader].raft().bootstrap(members[..2].to_vec()).await;
     assert!(conflicting_bootstrap.is_err(), "a different member list is rejected");
     for number in 0..20 {
-        cluster.write(&format!("n{number}")).await;
+        cluster.create_namespace(&format!("n{number}")).await;
     }
     cluster.wait_applied_everywhere("n19").await;
     let follower = (leader + 1) % 3;
-    let error = cluster.nodes[follower].raft().propose(upsert("refused")).await.unwrap_err();
+    let error = cluster.nodes[follower].raft().propose(upsert_namespace("refused")).await.unwrap_err();
     let ProposeError::NotLeader { leader: Some(reported_leader) } = &error else { panic!("{error}") };
     assert_eq!(reported_leader.id, cluster.nodes[leader].raft().id());
     assert!(cluster.nodes[follower].raft().read_barrier().await.is_err());
@@ -49,7 +49,7 @@ async fn three_servers_bootstrap_replicate_and_keep_their_state_across_a_restart
     for index in 0..3 {
         cluster.start(index).await;
     }
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     cluster.wait_applied_everywhere("after").await;
     assert!(cluster.nodes.iter().all(|node| (0..20).all(|number| has_namespace(node.raft(), &format!("n{number}")))));
 }
@@ -59,10 +59,10 @@ async fn killed_leader_is_replaced_and_rejoins_as_a_follower() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
     let mut failover_times = Vec::new();
     for round in 0..5 {
-        cluster.write(&format!("before-{round}")).await;
+        cluster.create_namespace(&format!("before-{round}")).await;
         let leader = cluster.leader().await;
         cluster.kill(leader);
-        failover_times.push(cluster.write(&format!("after-{round}")).await);
+        failover_times.push(cluster.create_namespace(&format!("after-{round}")).await);
         cluster.restart(leader).await;
         cluster.wait_applied_everywhere(&format!("after-{round}")).await;
     }
@@ -74,25 +74,25 @@ async fn killed_leader_is_replaced_and_rejoins_as_a_follower() {
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_acknowledges_nothing_and_steps_down() {
     let cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("before").await;
+    cluster.create_namespace("before").await;
     let old = cluster.leader().await;
     cluster.partition(&[old]);
-    let lost = cluster.nodes[old].raft().propose(upsert("lost"));
+    let lost = cluster.nodes[old].raft().propose(upsert_namespace("lost"));
     let (lost, _) = tokio::join!(lost, async {
         let new = cluster.leader_other_than(Some(old)).await;
-        cluster.nodes[new].raft().propose(upsert("kept")).await.unwrap();
+        cluster.nodes[new].raft().propose(upsert_namespace("kept")).await.unwrap();
         wait_until("the old leader steps down", || {
             let raft = cluster.nodes[old].raft();
             !raft.leadership().borrow().is_leader && !raft.configuration().members.iter().any(|member| member.leader)
         })
         .await;
         assert!(cluster.nodes[old].raft().read_barrier().await.is_err());
-        assert!(cluster.nodes[old].raft().propose(upsert("refused")).await.is_err());
+        assert!(cluster.nodes[old].raft().propose(upsert_namespace("refused")).await.is_err());
         cluster.links.heal();
     });
     assert!(lost.is_err(), "{lost:?}");
     cluster.wait_applied_everywhere("kept").await;
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     cluster.wait_applied_everywhere("after").await;
     assert!(
         cluster.nodes.iter().all(|node| !has_namespace(node.raft(), "lost") && !has_namespace(node.raft(), "refused"))
@@ -102,10 +102,10 @@ async fn partitioned_leader_acknowledges_nothing_and_steps_down() {
 #[tokio::test(start_paused = true)]
 async fn write_fails_as_uncertain_when_quorum_is_lost_permanently() {
     let cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("before").await;
+    cluster.create_namespace("before").await;
     let leader = cluster.leader().await;
     cluster.partition(&[leader]);
-    let lost = tokio::time::timeout(DEADLINE, cluster.nodes[leader].raft().propose(upsert("lost"))).await;
+    let lost = tokio::time::timeout(WAIT_TIMEOUT, cluster.nodes[leader].raft().propose(upsert_namespace("lost"))).await;
     assert!(matches!(lost, Ok(Err(ProposeError::Uncertain))), "{lost:?}");
 }
 
@@ -127,7 +127,7 @@ async fn writes_and_reads_wait_for_a_slow_quorum() {
         cluster.links.heal();
     };
     let (written, read, restored, ()) =
-        tokio::join!(raft.propose(upsert("late")), raft.read_barrier(), raft.snapshot_restore(saved), heal);
+        tokio::join!(raft.propose(upsert_namespace("late")), raft.read_barrier(), raft.snapshot_restore(saved), heal);
     assert!(written.is_ok() && read.is_ok() && restored.is_ok(), "{written:?} {read:?} {restored:?}");
     assert_eq!(raft.leadership().borrow().term, term, "no other leader was elected");
 }
@@ -137,9 +137,9 @@ async fn large_entry_is_sent_once_over_a_slow_link() {
     let cluster = Cluster::bootstrap(3, |_| {}).await;
     let raft = cluster.nodes[cluster.leader().await].raft();
     cluster.links.bandwidth.store(2 << 20, Ordering::Relaxed);
-    let large = upsert_with_description("large", &"x".repeat(10 << 20));
-    let both = async { tokio::join!(raft.propose(large), raft.propose(upsert("next"))) };
-    let written = tokio::time::timeout(DEADLINE, both).await;
+    let large = upsert_namespace_with_description("large", &"x".repeat(10 << 20));
+    let both = async { tokio::join!(raft.propose(large), raft.propose(upsert_namespace("next"))) };
+    let written = tokio::time::timeout(WAIT_TIMEOUT, both).await;
     assert!(matches!(written, Ok((Ok(_), Ok(_)))), "{written:?}");
     cluster.wait_applied_everywhere("next").await;
     let sent = cluster.links.consensus_bytes.load(Ordering::Relaxed);
@@ -149,12 +149,12 @@ async fn large_entry_is_sent_once_over_a_slow_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_servers_tolerate_two_failures_but_not_three() {
     let mut cluster = Cluster::bootstrap(5, |_| {}).await;
-    cluster.write("five").await;
+    cluster.create_namespace("five").await;
     for _ in 0..2 {
         let leader = cluster.leader().await;
         cluster.kill(leader);
     }
-    cluster.write("three").await;
+    cluster.create_namespace("three").await;
     // A commit needs only two of the three, and the third may be queried below.
     wait_until("all three servers have the write", || {
         cluster.nodes.iter().filter_map(|node| node.raft.as_ref()).all(|raft| has_namespace(raft, "three"))
@@ -170,7 +170,7 @@ async fn five_servers_tolerate_two_failures_but_not_three() {
     })
     .await;
     for index in &survivors {
-        assert!(cluster.nodes[*index].raft().propose(upsert("refused")).await.is_err());
+        assert!(cluster.nodes[*index].raft().propose(upsert_namespace("refused")).await.is_err());
         assert!(has_namespace(cluster.nodes[*index].raft(), "three"), "reads continue");
     }
     for index in 0..5 {
@@ -178,7 +178,7 @@ async fn five_servers_tolerate_two_failures_but_not_three() {
             cluster.restart(index).await;
         }
     }
-    cluster.write("again").await;
+    cluster.create_namespace("again").await;
     cluster.wait_applied_everywhere("again").await;
     assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "five") && has_namespace(node.raft(), "three")));
 }
@@ -195,20 +195,20 @@ async fn lagging_server_receives_a_snapshot_over_a_separate_connection() {
     let offline = (leader + 1) % 3;
     cluster.kill(offline);
     for number in 0..200 {
-        cluster.write(&format!("{}-{number}", "x".repeat(500))).await;
+        cluster.create_namespace(&format!("{}-{number}", "x".repeat(500))).await;
     }
     // Take snapshots until the log no longer connects to the absent server's. A leader purges its log only right after
     // an attempt to reach that server has failed.
     let (mut number, started) = (0, std::time::Instant::now());
     for index in [leader, (leader + 2) % 3] {
-        while cluster.nodes[index].directory.count("log") > 4 {
+        while cluster.nodes[index].directory.file_count("log") > 4 {
             number += 1;
-            assert!(started.elapsed() < DEADLINE, "the log was never compacted");
-            cluster.write(&format!("more-{number}")).await;
+            assert!(started.elapsed() < WAIT_TIMEOUT, "the log was never compacted");
+            cluster.create_namespace(&format!("more-{number}")).await;
             cluster.nodes[index].raft().snapshot_now().await.unwrap();
         }
     }
-    cluster.write("last").await;
+    cluster.create_namespace("last").await;
     cluster.restart(offline).await;
     cluster.wait_applied_everywhere("last").await;
     assert!(cluster.links.snapshot_bytes.load(Ordering::Relaxed) > 0);
@@ -217,9 +217,9 @@ async fn lagging_server_receives_a_snapshot_over_a_separate_connection() {
     drop(raft);
     cluster.stop(offline).await;
     cluster.start(offline).await;
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     cluster.wait_applied_everywhere("after").await;
-    assert_eq!(cluster.nodes[offline].directory.count("snapshots"), 1);
+    assert_eq!(cluster.nodes[offline].directory.file_count("snapshots"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,11 +227,11 @@ async fn graceful_shutdown_transfers_leadership_first() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
     let mut failover_times = Vec::new();
     for round in 0..5 {
-        cluster.write(&format!("before-{round}")).await;
+        cluster.create_namespace(&format!("before-{round}")).await;
         let leader = cluster.leader().await;
         let started = tokio::time::Instant::now();
         cluster.stop(leader).await;
-        cluster.write(&format!("after-{round}")).await;
+        cluster.create_namespace(&format!("after-{round}")).await;
         failover_times.push(started.elapsed());
         cluster.start(leader).await;
         cluster.wait_applied_everywhere(&format!("after-{round}")).await;
@@ -245,7 +245,7 @@ async fn graceful_shutdown_transfers_leadership_first() {
     })
     .await;
     assert!(cluster.nodes[leader].raft().transfer_leadership(None).await.is_err(), "it is no longer the leader");
-    cluster.write("moved").await;
+    cluster.create_namespace("moved").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -255,9 +255,9 @@ async fn leader_reports_a_transfer_before_it_rejects_writes() {
     let (raft, to) = (cluster.nodes[leader].raft(), cluster.nodes[(leader + 1) % 3].raft().id());
     let write = async {
         while raft.is_leader() {
-            raft.propose(upsert("asked as the leader")).await.unwrap();
+            raft.propose(upsert_namespace("asked as the leader")).await.unwrap();
         }
-        raft.propose(upsert("on its way")).await.unwrap();
+        raft.propose(upsert_namespace("on its way")).await.unwrap();
     };
     let ((), transferred) = tokio::join!(write, raft.transfer_leadership(Some(to)));
     transferred.unwrap();
@@ -274,7 +274,7 @@ async fn leadership_moves_to_a_server_with_disk_space() {
             node.faults.free_bytes.store(0, Ordering::SeqCst);
         }
         wait_until("the server with free space leads", || cluster.leaders() == [with_space]).await;
-        cluster.nodes[with_space].raft().propose(upsert("written")).await.unwrap();
+        cluster.nodes[with_space].raft().propose(upsert_namespace("written")).await.unwrap();
         cluster.wait_applied_everywhere("written").await;
         // A server with a full disk leads again after more than a minute, as when the server with free space restarts.
         tokio::time::sleep(Duration::from_secs(62)).await;
@@ -289,19 +289,19 @@ async fn leadership_moves_to_a_server_with_disk_space() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_restored_on_every_server() {
     let mut cluster = Cluster::bootstrap(3, |_| {}).await;
-    cluster.write("kept").await;
+    cluster.create_namespace("kept").await;
     let leader = cluster.leader().await;
     let path = cluster.nodes[leader].directory.0.join("saved");
     let out = std::fs::File::create(&path).unwrap();
     cluster.nodes[leader].raft().snapshot_save(out).await.unwrap();
-    cluster.write("gone").await;
+    cluster.create_namespace("gone").await;
     let follower = (leader + 1) % 3;
     let rejected = cluster.nodes[follower].raft().snapshot_restore(std::fs::File::open(&path).unwrap()).await;
     assert!(rejected.unwrap_err().to_string().contains("not the leader"));
     let mut events = cluster.nodes[follower].raft().events();
     let restore_index =
         cluster.nodes[leader].raft().snapshot_restore(std::fs::File::open(&path).unwrap()).await.unwrap();
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     cluster.wait_applied_everywhere("after").await;
     while !events.try_recv().expect("a follower's subscribers see the restore").state_replaced {}
     assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "kept") && !has_namespace(node.raft(), "gone")));
@@ -311,7 +311,7 @@ async fn a_snapshot_is_restored_on_every_server() {
     for index in 0..3 {
         cluster.restart(index).await;
     }
-    cluster.write("again").await;
+    cluster.create_namespace("again").await;
     cluster.wait_applied_everywhere("again").await;
     assert!(cluster.nodes.iter().all(|node| has_namespace(node.raft(), "kept") && !has_namespace(node.raft(), "gone")));
     assert!(cluster.nodes.iter().all(|node| node.raft().state().min_table_index() == restore_index));
@@ -321,7 +321,7 @@ async fn a_snapshot_is_restored_on_every_server() {
 async fn indexes_continue_above_those_of_a_restored_snapshot() {
     let source_cluster = Cluster::bootstrap(1, |_| {}).await;
     for number in 0..200 {
-        source_cluster.write(&format!("n{number}")).await;
+        source_cluster.create_namespace(&format!("n{number}")).await;
     }
     let path = source_cluster.nodes[0].directory.0.join("saved");
     source_cluster.nodes[0].raft().snapshot_save(std::fs::File::create(&path).unwrap()).await.unwrap();
@@ -335,16 +335,16 @@ async fn indexes_continue_above_those_of_a_restored_snapshot() {
         let raft = cluster.nodes[cluster.leader().await].raft();
         match raft.snapshot_restore(std::fs::File::open(&path).unwrap()).await {
             Ok(index) => break index,
-            Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
+            Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "{error}"),
         }
     };
     assert!(restore_index > source_index);
-    cluster.write("after").await;
+    cluster.create_namespace("after").await;
     let (barrier_index, write_index) = loop {
         let raft = cluster.nodes[cluster.leader().await].raft();
         match raft.read_barrier().await {
             Ok(index) => break (index, raft.wait_for_index(index).await.namespace("after").unwrap().modify_index),
-            Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
+            Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "{error}"),
         }
     };
     assert!(write_index > restore_index && barrier_index >= write_index);
@@ -354,7 +354,7 @@ async fn indexes_continue_above_those_of_a_restored_snapshot() {
     for node_index in 0..3 {
         cluster.restart(node_index).await;
     }
-    cluster.write("again").await;
+    cluster.create_namespace("again").await;
     cluster.wait_applied_everywhere("again").await;
     for node in &cluster.nodes {
         let state = node.raft().wait_for_index(write_index + 1).await;

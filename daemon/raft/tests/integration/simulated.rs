@@ -11,7 +11,7 @@ use nomadd_raft::{Config, Durability, Raft};
 use nomadd_runtime::Runtime;
 
 use crate::cluster::Cluster;
-use crate::support::{has_namespace, upsert, upsert_with_description, wait_until};
+use crate::support::{has_namespace, upsert_namespace, upsert_namespace_with_description, wait_until};
 
 /// A single-threaded runtime whose time advances only when all tasks are idle.
 fn virtual_time_runtime() -> tokio::runtime::Runtime {
@@ -38,7 +38,7 @@ fn history(seed: u64) -> Vec<String> {
         for round in 0..6 {
             let leader = cluster.wait_for_stable_leader().await;
             let raft = cluster.nodes[leader].raft();
-            let committed = raft.propose(upsert(&format!("n{round}"))).await.unwrap();
+            let committed = raft.propose(upsert_namespace(&format!("n{round}"))).await.unwrap();
             let term = raft.leadership().borrow().term;
             let elapsed_ms = started.elapsed().as_millis();
             events.push(format!("{elapsed_ms} ms: s{leader} leads term {term}, wrote index {}", committed.index));
@@ -47,7 +47,7 @@ fn history(seed: u64) -> Vec<String> {
             cluster.links.heal();
         }
         let leader = cluster.wait_for_stable_leader().await;
-        cluster.nodes[leader].raft().propose(upsert("last")).await.unwrap();
+        cluster.nodes[leader].raft().propose(upsert_namespace("last")).await.unwrap();
         tokio::time::sleep(Duration::from_secs(2)).await;
         for node in &cluster.nodes {
             assert!(
@@ -75,7 +75,7 @@ fn partitioned_server_does_not_disrupt_the_cluster_on_return() {
         let term = cluster.nodes[leader].raft().leadership().borrow().term;
         cluster.partition(&[(leader + 1) % 3]);
         for number in 0..10 {
-            cluster.write(&format!("n{number}")).await;
+            cluster.create_namespace(&format!("n{number}")).await;
         }
         // Time for many elections.
         tokio::time::sleep(Duration::from_secs(20)).await;
@@ -107,7 +107,7 @@ fn quick_restart_at_another_address_is_not_mistaken_for_a_duplicate() {
         let (id, server) = cluster.members()[moved].clone();
         let leader = cluster.wait_for_stable_leader().await;
         cluster.nodes[leader].raft().update_address(id, server).await.unwrap();
-        cluster.write("there").await;
+        cluster.create_namespace("there").await;
         cluster.wait_applied_everywhere("there").await;
     });
 }
@@ -156,13 +156,13 @@ fn single_server_runs_on_one_thread_and_persists_all_writes() {
         };
         let (raft, _) = Raft::open(config()).await.unwrap();
         for number in 0..50 {
-            raft.propose(upsert(&format!("n{number}"))).await.unwrap();
+            raft.propose(upsert_namespace(&format!("n{number}"))).await.unwrap();
         }
         raft.snapshot_now().await.unwrap();
         let saved = Arc::new(directory.0.join("saved"));
         raft.snapshot_save(std::fs::File::create(&*saved).unwrap()).await.unwrap();
         raft.snapshot_restore(std::fs::File::open(&*saved).unwrap()).await.unwrap();
-        raft.propose(upsert("after")).await.unwrap();
+        raft.propose(upsert_namespace("after")).await.unwrap();
         raft.shutdown().await;
         let (raft, _) = Raft::open(config()).await.unwrap();
         assert!(has_namespace(&raft, "after") && (0..50).all(|number| has_namespace(&raft, &format!("n{number}"))));
@@ -174,11 +174,11 @@ fn single_server_runs_on_one_thread_and_persists_all_writes() {
 async fn cluster_with_unpersisted_follower(seed: u64) -> (Cluster, usize) {
     let cluster = three_servers(seed).await;
     let follower = (cluster.wait_for_stable_leader().await + 1) % 3;
-    cluster.write("before").await;
+    cluster.create_namespace("before").await;
     cluster.wait_applied_everywhere("before").await;
     cluster.partition(&[follower]);
     for number in 0..20 {
-        cluster.write(&format!("n{number}")).await;
+        cluster.create_namespace(&format!("n{number}")).await;
     }
     cluster.nodes[follower].faults.fail_write.store(true, Ordering::SeqCst);
     cluster.links.heal();
@@ -207,21 +207,22 @@ fn follower_that_applied_past_its_failed_disk_recovers_without_a_restart() {
             faults.fail_write.store(false, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_secs(10)).await;
             assert_eq!(cluster.nodes[follower].raft().stats().restarts, 0);
-            let error = cluster.nodes[follower].raft().propose(upsert("refused")).await.unwrap_err().to_string();
+            let error =
+                cluster.nodes[follower].raft().propose(upsert_namespace("refused")).await.unwrap_err().to_string();
             assert!(error.contains("cannot write a snapshot of the applied entries"), "{error}");
             std::fs::rename(&moved_path, &snapshots).unwrap();
-            cluster.write("after").await;
+            cluster.create_namespace("after").await;
             cluster.wait_applied_everywhere("after").await;
             let stats = cluster.nodes[follower].raft().stats();
             assert!(stats.restarts == 1 && stats.last_snapshot_index > 20, "{stats:?}");
             assert_eq!(cluster.nodes[follower].raft().exclusion_reason(), None);
-            assert_eq!(directory.count("snapshots"), 1, "the log does not connect to older snapshots");
+            assert_eq!(directory.file_count("snapshots"), 1, "the log does not connect to older snapshots");
             // Everything is on its disk, so the cluster can lose another server.
             let other = (follower + 1) % 3;
             cluster.kill(other);
             cluster.kill(follower);
             cluster.restart(follower).await;
-            cluster.write("last").await;
+            cluster.create_namespace("last").await;
             cluster.wait_applied_everywhere("last").await;
             assert!((0..20).all(|number| has_namespace(cluster.nodes[follower].raft(), &format!("n{number}"))));
             assert_eq!(cluster.nodes[follower].raft().exclusion_reason(), None);
@@ -238,7 +239,7 @@ fn restart_during_a_disk_failure_recovers_from_disk() {
         cluster.restart(follower).await;
         // It lost nothing that it had synced, so it remains a member.
         assert_eq!(cluster.nodes[follower].raft().exclusion_reason(), None);
-        cluster.write("after").await;
+        cluster.create_namespace("after").await;
         cluster.wait_applied_everywhere("after").await;
         assert!(has_namespace(cluster.nodes[follower].raft(), "before"));
         assert!((0..20).all(|number| has_namespace(cluster.nodes[follower].raft(), &format!("n{number}"))));
@@ -250,26 +251,26 @@ fn follower_that_lost_synced_entries_stays_stopped_with_an_error() {
     virtual_time_runtime().block_on(async {
         let cluster = three_servers(8).await;
         let follower = (cluster.wait_for_stable_leader().await + 1) % 3;
-        cluster.write("first").await;
+        cluster.create_namespace("first").await;
         cluster.wait_applied_everywhere("first").await;
-        let log = cluster.nodes[follower].directory.newest("log");
+        let log = cluster.nodes[follower].directory.newest_file("log");
         let earlier_contents = std::fs::read(&log).unwrap();
         for number in 0..20 {
-            cluster.write(&format!("n{number}")).await;
+            cluster.create_namespace(&format!("n{number}")).await;
         }
         cluster.wait_applied_everywhere("n19").await;
         let faults = Arc::clone(&cluster.nodes[follower].faults);
         faults.fail_write.store(true, Ordering::SeqCst);
-        cluster.write("missed").await;
+        cluster.create_namespace("missed").await;
         tokio::time::sleep(Duration::from_secs(3)).await;
         std::fs::write(&log, earlier_contents).unwrap();
         faults.fail_write.store(false, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_secs(30)).await;
         let raft = cluster.nodes[follower].raft();
-        let error = raft.propose(upsert("refused")).await.unwrap_err().to_string();
+        let error = raft.propose(upsert_namespace("refused")).await.unwrap_err().to_string();
         assert!(error.contains("was acknowledged") && error.contains("lost synced data"), "{error}");
         assert!(raft.stats().restarts == 0 && has_namespace(raft, "n19"), "reads continue");
-        cluster.write("without it").await;
+        cluster.create_namespace("without it").await;
     });
 }
 
@@ -283,7 +284,7 @@ fn idle_server_snapshots_before_the_interval() {
         raft.bootstrap(cluster.members()).await.unwrap();
         cluster.wait_for_stable_leader().await;
         for number in 0..30 {
-            cluster.write(&format!("n{number}")).await;
+            cluster.create_namespace(&format!("n{number}")).await;
         }
         assert_eq!(raft.stats().last_snapshot_index, 0);
         tokio::time::sleep(Duration::from_secs(11)).await;
@@ -304,12 +305,13 @@ fn idle_server_snapshots_large_entries_even_from_a_previous_run() {
         cluster.nodes[0].raft().bootstrap(cluster.members()).await.unwrap();
         cluster.wait_for_stable_leader().await;
         let large: String = (0..3000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
-        cluster.nodes[0].raft().propose(upsert_with_description("first", &large)).await.unwrap();
+        cluster.nodes[0].raft().propose(upsert_namespace_with_description("first", &large)).await.unwrap();
         // On a server that is not idle, the next snapshot would come only after entries of eight times this snapshot's
         // size.
         cluster.nodes[0].raft().snapshot_now().await.unwrap();
         for name in ["second", "third"] {
-            let written = cluster.nodes[0].raft().propose(upsert_with_description(name, &large)).await.unwrap().index;
+            let written =
+                cluster.nodes[0].raft().propose(upsert_namespace_with_description(name, &large)).await.unwrap().index;
             if name == "third" {
                 cluster.stop(0).await;
                 cluster.start(0).await;

@@ -23,11 +23,11 @@ impl TempDirectory {
         Self(std::env::temp_dir().join(unique))
     }
     /// The newest file in a subdirectory.
-    pub fn newest(&self, subdirectory: &str) -> PathBuf {
+    pub fn newest_file(&self, subdirectory: &str) -> PathBuf {
         let files = std::fs::read_dir(self.0.join(subdirectory)).unwrap();
         files.map(|file| file.unwrap().path()).max().unwrap()
     }
-    pub fn count(&self, subdirectory: &str) -> usize {
+    pub fn file_count(&self, subdirectory: &str) -> usize {
         std::fs::read_dir(self.0.join(subdirectory)).unwrap().count()
     }
 }
@@ -43,7 +43,7 @@ pub fn config(directory: &TempDirectory) -> Config {
 
 pub fn config_at(directory: &Path) -> Config {
     let server = Server { name: "test.global".into(), address: "127.0.0.1:4647".into() };
-    let mut config = Config::new(directory.to_owned(), server, Durability::Sync, Runtime::real(2));
+    let mut config = Config::new(directory.to_owned(), server, Durability::Sync, Runtime::with_blocking_threads(2));
     config.limits.min_free_bytes = 0;
     config
 }
@@ -58,8 +58,8 @@ pub fn faulty_config(directory: &TempDirectory) -> (Config, Arc<Faults>) {
 
 /// Opens a data directory, retrying while it is locked. The previous owner releases it asynchronously, and a process
 /// forked by a parallel test holds the lock until it execs.
-pub async fn open(config: Config) -> Result<(Raft, RecoveryInfo), OpenError> {
-    let deadline = Instant::now() + DEADLINE;
+pub async fn open_raft(config: Config) -> Result<(Raft, RecoveryInfo), OpenError> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match Raft::open(config.clone()).await {
             Err(OpenError::InUse { .. }) if Instant::now() < deadline => {
@@ -70,11 +70,11 @@ pub async fn open(config: Config) -> Result<(Raft, RecoveryInfo), OpenError> {
     }
 }
 
-pub fn upsert(name: &str) -> Command {
-    upsert_with_description(name, "")
+pub fn upsert_namespace(name: &str) -> Command {
+    upsert_namespace_with_description(name, "")
 }
 
-pub fn upsert_with_description(name: &str, description: &str) -> Command {
+pub fn upsert_namespace_with_description(name: &str, description: &str) -> Command {
     let namespace = Namespace { name: name.into(), description: description.into(), ..Namespace::default() };
     Command::NamespaceUpsert(NamespaceUpsert { namespaces: vec![namespace] })
 }
@@ -84,11 +84,11 @@ pub fn has_namespace(raft: &Raft, name: &str) -> bool {
 }
 
 /// The timeout for every wait, far beyond what a loaded machine needs.
-pub const DEADLINE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until a condition holds.
 pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for: {description}");
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -22,10 +22,10 @@ use tonic::{Code, Request, Status, Streaming};
 use super::NetworkShared;
 use super::dial::{ConnectionFailure, OpenConnection, PoolSlot};
 use super::multiplex::{self, Part};
-use super::stream::{StreamTunnel, outgoing};
+use super::stream::{StreamTunnel, outgoing_channel};
 use super::wire::{self, RawCodec};
-use crate::codec::{MAX_MESSAGE, encode};
-use crate::connection::{Connection, Updates};
+use crate::codec::{MAX_MESSAGE_BYTES, encode};
+use crate::connection::{Connection, UpdateStream};
 use crate::error::RpcError;
 use crate::method::Method;
 use crate::tunnel::{Tunnel, TunnelHello};
@@ -145,7 +145,7 @@ impl PooledConnection {
         let service =
             CallService { shared: Arc::clone(&self.shared), slot: Arc::clone(&self.slot), connection: Arc::default() };
         let origin = http::Uri::from_static("http://nomadd");
-        (Grpc::with_origin(service.clone(), origin).max_decoding_message_size(MAX_MESSAGE), service)
+        (Grpc::with_origin(service.clone(), origin).max_decoding_message_size(MAX_MESSAGE_BYTES), service)
     }
 
     fn request<T>(&self, method: &str, message: T) -> Result<Request<T>, RpcError> {
@@ -166,7 +166,7 @@ impl PooledConnection {
     /// once many calls are in flight. Until then, and with peers that do not support it, each call uses its own stream.
     fn multiplexer(&self, size: usize) -> Option<Arc<multiplex::Multiplexer>> {
         let in_flight = self.shared.config.limits.max_calls_per_connection - self.slot.call_permits.available_permits();
-        if size > multiplex::MAX_REQUEST || in_flight < multiplex::MIN_IN_FLIGHT {
+        if size > multiplex::MAX_REQUEST_BYTES || in_flight < multiplex::MIN_IN_FLIGHT {
             return None;
         }
         let current = self.slot.multiplexer.load_full();
@@ -190,7 +190,7 @@ impl PooledConnection {
         let request = self.request("calls", messages)?;
         let (grpc, service) = self.grpc();
         // The largest response may be batched with others.
-        let mut grpc = grpc.max_decoding_message_size(MAX_MESSAGE + multiplex::MAX_BATCH);
+        let mut grpc = grpc.max_decoding_message_size(MAX_MESSAGE_BYTES + multiplex::MAX_BATCH_BYTES);
         let open = grpc.streaming(request, PathAndQuery::from_static(wire::MULTIPLEX_PATH), RawCodec);
         let mut incoming = match timeout(self.call_timeout(), open).await.map_err(|_| self.timeout_error())? {
             Ok(response) => response.into_inner(),
@@ -238,10 +238,10 @@ impl Connection for PooledConnection {
             let response =
                 timeout(self.call_timeout(), multiplexer.request_response(method.as_str(), request.clone())).await;
             match response.map_err(|_| self.timeout_error())? {
-                Some(Ok(response)) if response.tag.is_empty() => return Ok(response.body.into()),
-                Some(Ok(Part { tag, body, .. })) => {
+                Some(Ok(response)) if response.method_or_error.is_empty() => return Ok(response.body.into()),
+                Some(Ok(Part { method_or_error, body, .. })) => {
                     return Err(wire::decode_error(
-                        &tag,
+                        &method_or_error,
                         String::from_utf8_lossy(&body).into_owned(),
                         &self.slot.address,
                     ));
@@ -259,7 +259,7 @@ impl Connection for PooledConnection {
         }
     }
 
-    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
+    async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<UpdateStream, RpcError> {
         let request = self.request(method.as_str(), check_request_size(method, request)?)?;
         let watch_permit =
             (method == Method::NodeWatch).then(|| Arc::clone(&self.slot.watch_permits).try_acquire_owned());
@@ -271,7 +271,7 @@ impl Connection for PooledConnection {
         let (mut grpc, service) = self.grpc();
         let open = grpc.server_streaming(request, PathAndQuery::from_static(wire::SUBSCRIBE_PATH), RawCodec);
         match timeout(self.call_timeout(), open).await.map_err(|_| self.timeout_error())? {
-            Ok(response) => Ok(Updates::from_network(SubscriptionStream {
+            Ok(response) => Ok(UpdateStream::from_network(SubscriptionStream {
                 stream: response.into_inner(),
                 service,
                 _watch_permit: watch_permit,
@@ -282,7 +282,7 @@ impl Connection for PooledConnection {
 
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError> {
         let hello = Bytes::from(encode(&hello)?);
-        let (sender, receiver) = outgoing();
+        let (sender, receiver) = outgoing_channel();
         let messages = futures_util::stream::iter([hello]).chain(ReceiverStream::new(receiver));
         let request = self.request("tunnel", messages)?;
         let _permit = self.slot.call_permits.try_acquire().map_err(|_| RpcError::Busy)?;

@@ -101,7 +101,7 @@ impl OpenConnection {
             return ConnectionFailure::Stopping;
         }
         let first_bytes = self.stats.first_bytes();
-        match (rejection::read(&first_bytes), self.stats.close_reason()) {
+        match (rejection::parse(&first_bytes), self.stats.close_reason()) {
             (Some((RejectionKind::Security, explanation)), _) => ConnectionFailure::Security(explanation),
             (Some((RejectionKind::Busy, _)), _) => ConnectionFailure::Busy,
             // A TLS record where HTTP/2 should begin.
@@ -276,7 +276,9 @@ async fn dial(shared: &Arc<NetworkShared>, slot: &PoolSlot) -> Result<OpenConnec
     let ca_removal = shared.tls.ca_removal_signal();
     let stream = match tls_handshake(shared, connect().await?, &slot.region).await {
         // The cluster is migrating to TLS and this peer has not switched yet.
-        Err(ConnectionFailure::NotTls) if shared.config.upgrade_mode == UpgradeMode::Mixed => connect().await?,
+        Err(ConnectionFailure::NotTls) if shared.config.upgrade_mode == UpgradeMode::AllowPlaintext => {
+            connect().await?
+        }
         stream => stream?,
     };
     let (stream, stats) = MonitoredStream::new(stream, ReadTimeout(limits.read_timeout), ca_removal);

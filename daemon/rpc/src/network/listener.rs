@@ -21,7 +21,7 @@ use super::serve::Dispatcher;
 use super::sockets::{Accept, TcpAcceptor};
 use super::{CONNECTION_WINDOW, Http2Executor, Network, NetworkShared, UpgradeMode};
 use crate::connection::Service;
-use crate::peer::{Identity, Link, LinkCloseReason, Peer, Role};
+use crate::peer::{CertificateIdentity, Link, LinkCloseReason, Peer, Role};
 use crate::tls::{CaRemovalSignal, CertificateRole, certificate_role, dns_names, explain_listener_error};
 use crate::tunnel::Tunnel;
 
@@ -74,8 +74,8 @@ impl RpcListener {
         let limits = shared.config.limits;
         let acceptor = Arc::new(Acceptor {
             dispatcher: Arc::new(Dispatcher::new(Arc::clone(&shared), service)),
-            connections: Arc::new(Semaphore::new(limits.max_connections)),
-            per_address: Mutex::default(),
+            connection_permits: Arc::new(Semaphore::new(limits.max_connections)),
+            connections_per_address: Mutex::default(),
             shared,
             runtime: runtime.clone(),
         });
@@ -101,8 +101,8 @@ impl RpcListener {
 struct Acceptor {
     shared: Arc<NetworkShared>,
     dispatcher: Arc<Dispatcher>,
-    connections: Arc<Semaphore>,
-    per_address: Mutex<BTreeMap<IpAddr, usize>>,
+    connection_permits: Arc<Semaphore>,
+    connections_per_address: Mutex<BTreeMap<IpAddr, usize>>,
     runtime: Runtime,
 }
 
@@ -112,7 +112,7 @@ struct ConnectionGuard(Arc<Acceptor>, IpAddr);
 impl ConnectionGuard {
     fn new(acceptor: &Arc<Acceptor>, address: IpAddr) -> Option<Self> {
         let max = acceptor.shared.config.limits.max_connections_per_address;
-        let mut counts = acceptor.per_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = acceptor.connections_per_address.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(address).or_default();
         if max > 0 && *count >= max {
             return None;
@@ -124,7 +124,7 @@ impl ConnectionGuard {
 }
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let mut counts = self.0.per_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.connections_per_address.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.1) {
             *count -= 1;
             if *count == 0 {
@@ -136,7 +136,7 @@ impl Drop for ConnectionGuard {
 
 /// Sends a peer the reason for its rejection and gives it time to read it.
 async fn reject(mut stream: Tunnel, kind: RejectionKind, explanation: &str) {
-    if stream.write_all(&rejection::write(kind, explanation)).await.is_ok() {
+    if stream.write_all(&rejection::encode(kind, explanation)).await.is_ok() {
         linger(stream).await;
     }
 }
@@ -158,7 +158,7 @@ impl Acceptor {
     }
 
     async fn handle_connection(self: Arc<Self>, stream: Tunnel, from: SocketAddr) {
-        let Ok(_permit) = Arc::clone(&self.connections).try_acquire_owned() else {
+        let Ok(_permit) = Arc::clone(&self.connection_permits).try_acquire_owned() else {
             self.log_rejection(from, "too many connections", "there are too many connections");
             return reject(stream, RejectionKind::Busy, "too many connections").await;
         };
@@ -174,12 +174,12 @@ impl Acceptor {
     }
 
     /// Detects the peer's protocol from its first byte, and accepts or rejects it.
-    async fn admit(&self, mut stream: Tunnel, from: SocketAddr) -> Option<(Tunnel, Option<Identity>)> {
+    async fn admit(&self, mut stream: Tunnel, from: SocketAddr) -> Option<(Tunnel, Option<CertificateIdentity>)> {
         // A peer that closes at once was only probing this host.
         let first_byte = timeout(self.shared.config.limits.handshake_timeout, stream.read_u8()).await.ok()?.ok()?;
         let stream: Tunnel = Box::new(PrefixedStream { first_byte: Some(first_byte), inner: stream });
         let tls = self.shared.tls.current();
-        let is_mixed_mode = self.shared.config.upgrade_mode == UpgradeMode::Mixed;
+        let is_mixed_mode = self.shared.config.upgrade_mode == UpgradeMode::AllowPlaintext;
         match (first_byte, tls) {
             (TLS_FIRST_BYTE, Some(tls)) => self.handshake(stream, from, Arc::clone(&tls.server)).await,
             (TLS_FIRST_BYTE, None) => {
@@ -222,7 +222,7 @@ impl Acceptor {
         stream: Tunnel,
         from: SocketAddr,
         config: Arc<rustls::ServerConfig>,
-    ) -> Option<(Tunnel, Option<Identity>)> {
+    ) -> Option<(Tunnel, Option<CertificateIdentity>)> {
         let accept = TlsAcceptor::from(config).accept(stream).into_fallible();
         let stream = match timeout(self.shared.config.limits.handshake_timeout, accept).await.ok()? {
             Ok(stream) => stream,
@@ -280,7 +280,7 @@ impl Acceptor {
         &self,
         stream: Tunnel,
         from: SocketAddr,
-        identity: Option<Identity>,
+        identity: Option<CertificateIdentity>,
         ca_removal: Arc<CaRemovalSignal>,
     ) {
         let limits = self.shared.config.limits;

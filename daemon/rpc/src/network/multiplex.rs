@@ -16,11 +16,11 @@ use super::dial::ConnectionFailure;
 /// Calls are multiplexed only once this many are in flight on a connection.
 pub(crate) const MIN_IN_FLIGHT: usize = 8;
 /// The largest request that is multiplexed.
-pub(crate) const MAX_REQUEST: usize = 8 << 10;
+pub(crate) const MAX_REQUEST_BYTES: usize = 8 << 10;
 /// A batch is sent once it reaches this size.
 const FLUSH_SIZE: usize = 48 << 10;
 /// The largest batch of requests. It is small enough that the limit on calls also bounds a listener's memory.
-pub(crate) const MAX_BATCH: usize = 64 << 10;
+pub(crate) const MAX_BATCH_BYTES: usize = 64 << 10;
 /// How many parts may wait for HTTP/2's window.
 const MAX_QUEUED: usize = 1024;
 
@@ -30,13 +30,13 @@ pub(crate) struct Part {
     /// Matches a response to its request.
     pub(crate) call_id: u32,
     /// The method of a request, or the error code of a response; empty on success.
-    pub(crate) tag: Bytes,
+    pub(crate) method_or_error: Bytes,
     pub(crate) body: Bytes,
 }
 
 impl Part {
     fn write(&self, message: &mut Vec<u8>) {
-        let tag = self.tag.get(..usize::from(u8::MAX)).unwrap_or(&self.tag);
+        let tag = self.method_or_error.get(..usize::from(u8::MAX)).unwrap_or(&self.method_or_error);
         message.put_u32(self.call_id);
         message.put_u8(u8::try_from(tag.len()).unwrap_or(u8::MAX));
         message.put_slice(tag);
@@ -48,10 +48,10 @@ impl Part {
     fn read(message: &mut Bytes) -> Option<Self> {
         let call_id = message.try_get_u32().ok()?;
         let length = message.try_get_u8().ok()?;
-        let tag = split(message, length.into())?;
+        let method_or_error = split(message, length.into())?;
         let length = message.try_get_u32().ok()?;
         let body = split(message, usize::try_from(length).ok()?)?;
-        Some(Self { call_id, tag, body })
+        Some(Self { call_id, method_or_error, body })
     }
 }
 
@@ -129,7 +129,8 @@ impl Multiplexer {
             pending.last_id
         };
         // Fails only if the stream has ended, in which case the receiver gets the failure.
-        let _ended = self.requests.send(Part { call_id, tag: Bytes::from_static(method.as_bytes()), body }).await;
+        let _ended =
+            self.requests.send(Part { call_id, method_or_error: Bytes::from_static(method.as_bytes()), body }).await;
         Some(receiver.await.unwrap_or(Err(ConnectionFailure::Stopping)))
     }
 
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     fn part(call_id: u32, tag: &str, size: usize) -> Part {
-        Part { call_id, tag: Bytes::copy_from_slice(tag.as_bytes()), body: Bytes::from(vec![7; size]) }
+        Part { call_id, method_or_error: Bytes::copy_from_slice(tag.as_bytes()), body: Bytes::from(vec![7; size]) }
     }
 
     #[tokio::test]
@@ -171,7 +172,7 @@ mod tests {
         drop(sender);
         let messages: Vec<Bytes> = messages.collect().await;
         assert_eq!(messages.len(), 3, "100 KB in messages of 48 KiB");
-        assert!(messages.iter().all(|message| message.len() <= MAX_BATCH));
+        assert!(messages.iter().all(|message| message.len() <= MAX_BATCH_BYTES));
         let received: Vec<Part> = messages.into_iter().flat_map(parts).map(Option::unwrap).collect();
         assert_eq!(received, sent);
     }

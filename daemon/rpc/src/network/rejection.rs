@@ -21,7 +21,7 @@ pub(crate) enum RejectionKind {
 }
 
 /// Encodes a rejection: an empty SETTINGS frame, as HTTP/2 demands, and the GOAWAY frame.
-pub(crate) fn write(kind: RejectionKind, explanation: &str) -> Vec<u8> {
+pub(crate) fn encode(kind: RejectionKind, explanation: &str) -> Vec<u8> {
     let code = match kind {
         RejectionKind::Security => INADEQUATE_SECURITY,
         RejectionKind::Busy => ENHANCE_YOUR_CALM,
@@ -38,7 +38,7 @@ pub(crate) fn write(kind: RejectionKind, explanation: &str) -> Vec<u8> {
 }
 
 /// Parses a rejection from the first bytes of a connection.
-pub(crate) fn read(bytes: &[u8]) -> Option<(RejectionKind, String)> {
+pub(crate) fn parse(bytes: &[u8]) -> Option<(RejectionKind, String)> {
     let goaway = bytes.get(FRAME_HEADER_SIZE..)?;
     let kind = match (bytes.get(3)?, goaway.get(3)?, goaway.get(FRAME_HEADER_SIZE + 7)?) {
         (&SETTINGS, &GOAWAY, &INADEQUATE_SECURITY) => RejectionKind::Security,
@@ -57,12 +57,12 @@ mod tests {
 
     #[test]
     fn rejection_round_trips_and_other_bytes_are_ignored() {
-        assert_eq!(read(&write(RejectionKind::Busy, "too many")), Some((RejectionKind::Busy, "too many".to_owned())));
-        assert_eq!(read(&write(RejectionKind::Security, &"x".repeat(5000))).map(|(_, text)| text.len()), Some(990));
+        assert_eq!(parse(&encode(RejectionKind::Busy, "too many")), Some((RejectionKind::Busy, "too many".to_owned())));
+        assert_eq!(parse(&encode(RejectionKind::Security, &"x".repeat(5000))).map(|(_, text)| text.len()), Some(990));
         for length in 0..40 {
-            drop(read(&write(RejectionKind::Busy, "too many")[..length]));
+            drop(parse(&encode(RejectionKind::Busy, "too many")[..length]));
         }
-        assert_eq!(read(b"HTTP/1.1 400 Bad Request\r\n\r\n"), None);
-        assert_eq!(read(&[0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 100]), None);
+        assert_eq!(parse(b"HTTP/1.1 400 Bad Request\r\n\r\n"), None);
+        assert_eq!(parse(&[0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 100]), None);
     }
 }

@@ -25,11 +25,11 @@ use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService
 use tonic::{Status, Streaming};
 
 use super::multiplex::{self, Part};
-use super::stream::{StreamTunnel, outgoing};
+use super::stream::{StreamTunnel, outgoing_channel};
 use super::wire::{self, RawCodec};
 use super::{Limits, NetworkShared};
-use crate::codec::{MAX_MESSAGE, decode};
-use crate::connection::{Service, UPDATES_IN_FLIGHT};
+use crate::codec::{MAX_MESSAGE_BYTES, decode};
+use crate::connection::{MAX_QUEUED_UPDATES, Service};
 use crate::error::RpcError;
 use crate::method::{Method, MethodKind};
 use crate::peer::{Peer, Role};
@@ -63,14 +63,14 @@ impl std::fmt::Debug for Dispatcher {
 struct Budget {
     calls: Arc<Semaphore>,
     /// Request bytes, in KiB.
-    bytes: Arc<Semaphore>,
+    request_kib: Arc<Semaphore>,
 }
 
 impl Budget {
     fn new(limits: &Limits) -> Self {
-        let [calls, bytes] =
+        let [calls, request_kib] =
             [limits.max_calls, limits.max_request_bytes >> 10].map(|count| Arc::new(Semaphore::new(count)));
-        Self { calls, bytes }
+        Self { calls, request_kib }
     }
 
     /// Acquires a slot for a call, or fails with `Busy`.
@@ -80,7 +80,7 @@ impl Budget {
 
     fn metered(&self, request: Request<Incoming>) -> (Request<MeteredBody>, BudgetPermit) {
         let budget_permit = BudgetPermit::default();
-        let budget = Arc::clone(&self.bytes);
+        let budget = Arc::clone(&self.request_kib);
         let request = request.map(|inner| MeteredBody {
             inner,
             prefix: Vec::new(),
@@ -204,7 +204,7 @@ impl Dispatcher {
         let handler = CallHandler { service: Arc::clone(&self.service), peer, method, budget_permit };
         let mut grpc = Grpc::new(RawCodec)
             .max_decoding_message_size(method.request_limit())
-            .max_encoding_message_size(MAX_MESSAGE);
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let result = timeout(self.shared.config.limits.call_timeout, grpc.unary(handler, request)).await;
         drop(permit);
         result.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
@@ -219,7 +219,7 @@ impl Dispatcher {
         let region = header(request.headers(), wire::REGION_HEADER).to_owned();
         let permit = Arc::clone(&self.stream_permits).try_acquire_owned().map_err(|_| RpcError::Busy)?;
         let handler = MultiplexHandler { dispatcher: Arc::clone(self), peer, region, permit: Some(permit) };
-        let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(multiplex::MAX_BATCH);
+        let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(multiplex::MAX_BATCH_BYTES);
         Ok(grpc.streaming(handler, request).await)
     }
 
@@ -227,7 +227,7 @@ impl Dispatcher {
     async fn handle_part(&self, peer: &Peer, region: &str, request: &Part) -> Part {
         let call_timeout = self.shared.config.limits.call_timeout;
         let response = async {
-            let name = std::str::from_utf8(&request.tag).unwrap_or_default();
+            let name = std::str::from_utf8(&request.method_or_error).unwrap_or_default();
             let method = self
                 .admit(peer, name, region, MethodKind::Call)
                 .inspect_err(|error| self.log_rejection(peer.address, error))?;
@@ -246,7 +246,7 @@ impl Dispatcher {
             SubscribeHandler { service: Arc::clone(&self.service), peer, method, budget_permit, permit: Some(permit) };
         let mut grpc = Grpc::new(RawCodec)
             .max_decoding_message_size(method.request_limit())
-            .max_encoding_message_size(MAX_MESSAGE);
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let opened = timeout(self.shared.config.limits.call_timeout, grpc.server_streaming(handler, request)).await;
         opened.map_err(|_| RpcError::Timeout { address: "the server".to_owned() })
     }
@@ -284,7 +284,7 @@ struct MeteredBody {
 const GRPC_PREFIX_SIZE: usize = 5;
 /// Requests up to this size are limited only by the call count, so that an exhausted byte budget cannot block
 /// heartbeats.
-const MAX_UNMETERED: u32 = 64 << 10;
+const MAX_UNMETERED_BYTES: u32 = 64 << 10;
 
 impl HttpBody for MeteredBody {
     type Data = Bytes;
@@ -299,8 +299,8 @@ impl HttpBody for MeteredBody {
         {
             this.prefix.extend(data.chunk().iter().take(GRPC_PREFIX_SIZE - this.prefix.len()));
             if let [_, a, b, c, d] = *this.prefix {
-                let size = u32::from_be_bytes([a, b, c, d]).min(u32::try_from(MAX_MESSAGE).unwrap_or(u32::MAX));
-                if size > MAX_UNMETERED {
+                let size = u32::from_be_bytes([a, b, c, d]).min(u32::try_from(MAX_MESSAGE_BYTES).unwrap_or(u32::MAX));
+                if size > MAX_UNMETERED_BYTES {
                     let permit = Arc::clone(&this.budget).try_acquire_many_owned((size >> 10) + 1);
                     let permit = permit.map_err(|_| wire::to_status(&RpcError::Busy))?;
                     *this.budget_permit.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
@@ -345,7 +345,7 @@ fn response_part(call_id: u32, result: Result<Vec<u8>, RpcError>) -> Part {
             (tag, text.into_bytes())
         }
     };
-    Part { call_id, tag: Bytes::from_static(tag.as_bytes()), body: body.into() }
+    Part { call_id, method_or_error: Bytes::from_static(tag.as_bytes()), body: body.into() }
 }
 
 struct MultiplexHandler {
@@ -370,7 +370,7 @@ impl StreamingService<Bytes> for MultiplexHandler {
                 for part in multiplex::parts(message) {
                     // A malformed request ends the whole stream.
                     let Some(part) = part else { return };
-                    let method = std::str::from_utf8(&part.tag).ok().and_then(Method::from_name);
+                    let method = std::str::from_utf8(&part.method_or_error).ok().and_then(Method::from_name);
                     let Ok(permit) = dispatcher.budget(&peer, method).try_acquire() else {
                         let _caller_disconnected =
                             responses.send(response_part(part.call_id, Err(RpcError::Busy))).await;
@@ -417,7 +417,7 @@ impl ServerStreamingService<Bytes> for SubscribeHandler {
         let (service, peer, method) = (Arc::clone(&self.service), Arc::clone(&self.peer), self.method);
         let (budget_permit, permit) = (Arc::clone(&self.budget_permit), self.permit.take());
         Box::pin(async move {
-            let (updates, receiver) = mpsc::channel(UPDATES_IN_FLIGHT);
+            let (updates, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
             let opened = service.subscribe(&peer, method, request.get_ref(), updates).await;
             drop(budget_permit);
             opened.map_err(|error| wire::to_status(&error))?;
@@ -455,7 +455,7 @@ impl TunnelHandler {
                 identity.role, identity.region
             )));
         }
-        let (sender, receiver) = outgoing();
+        let (sender, receiver) = outgoing_channel();
         dispatcher.service.tunnel(peer, hello, Box::new(StreamTunnel::new(incoming, sender))).await?;
         Ok(receiver)
     }

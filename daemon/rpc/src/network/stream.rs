@@ -27,7 +27,7 @@ pub(crate) struct StreamTunnel {
 }
 
 /// Creates the channel for outgoing messages.
-pub(crate) fn outgoing() -> (mpsc::Sender<Bytes>, Outgoing) {
+pub(crate) fn outgoing_channel() -> (mpsc::Sender<Bytes>, Outgoing) {
     mpsc::channel(MAX_QUEUED)
 }
 

@@ -88,7 +88,7 @@ pub enum TlsError {
     },
     /// A certificate that cannot be used, or that does not belong to the key.
     #[error("tls.cert_file {file:?} cannot be used with its tls.key_file: {source}")]
-    Unusable {
+    UnusableCertificate {
         /// The file.
         file: PathBuf,
         /// The underlying error.

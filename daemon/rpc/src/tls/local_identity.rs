@@ -12,7 +12,7 @@ use super::diagnosis::explain_local_certificate_error;
 use super::files::{KeyMaterial, TlsError, TlsFiles};
 use super::names::{CertificateRole, certificate_role, dns_names};
 use super::policy;
-use crate::peer::{Identity, Role};
+use crate::peer::{CertificateIdentity, Role};
 
 /// How far the issuer's clock may be ahead of this host's.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
@@ -21,9 +21,9 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(crate) struct LocalIdentity {
     /// The agent's role and region.
-    pub(crate) identity: Identity,
+    pub(crate) identity: CertificateIdentity,
     /// Whether certificates must carry names of agents (`verify_server_hostname`).
-    pub(crate) check_name: bool,
+    pub(crate) verify_server_hostname: bool,
 }
 
 impl LocalIdentity {
@@ -31,15 +31,15 @@ impl LocalIdentity {
     pub(super) fn check(&self, files: &TlsFiles, material: &KeyMaterial, now: UnixTime) -> Result<(), TlsError> {
         let Some((certificate, intermediates)) = material.chain.split_first() else { return Ok(()) };
         let rejected_error = |reason: String| TlsError::Rejected { file: files.cert.clone(), reason };
-        let Identity { role, region } = &self.identity;
+        let CertificateIdentity { role, region } = &self.identity;
 
         let is_server = *role == Role::Server;
         // A single server makes no calls, so it may have an HTTPS-only certificate from a public CA.
-        let is_caller = !is_server || self.check_name;
-        let provider = policy::provider(&files.policy);
+        let makes_rpc_calls = !is_server || self.verify_server_hostname;
+        let crypto_provider = policy::provider(&files.policy);
         let verify_at = |now: UnixTime, usage: KeyUsage| -> Result<(), webpki::Error> {
             let certificate = EndEntityCert::try_from(certificate)?;
-            let algorithms = provider.signature_verification_algorithms.all;
+            let algorithms = crypto_provider.signature_verification_algorithms.all;
             certificate.verify_for_usage(algorithms, &material.roots.roots, intermediates, now, usage, None, None)?;
             Ok(())
         };
@@ -51,7 +51,7 @@ impl LocalIdentity {
             }
             result => result,
         };
-        let usages = [is_server.then(KeyUsage::server_auth), is_caller.then(KeyUsage::client_auth)];
+        let usages = [is_server.then(KeyUsage::server_auth), makes_rpc_calls.then(KeyUsage::client_auth)];
         usages
             .into_iter()
             .flatten()
@@ -66,7 +66,7 @@ impl LocalIdentity {
                 found.region != *region || (found.role != *role && found.role != Role::Server)
             }
             CertificateRole::Cli => true,
-            CertificateRole::Unrecognized => self.check_name,
+            CertificateRole::Unrecognized => self.verify_server_hostname,
         };
         if is_rejected {
             let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
@@ -109,8 +109,10 @@ mod tests {
 
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(Into::into);
         let files = TlsFiles { ca, cert, key, policy: TlsPolicy::default() };
-        let local =
-            LocalIdentity { identity: Identity { role: Role::Client, region: "global".into() }, check_name: true };
+        let local = LocalIdentity {
+            identity: CertificateIdentity { role: Role::Client, region: "global".into() },
+            verify_server_hostname: true,
+        };
         let check = |time: u64| local.check(&files, &material, UnixTime::since_unix_epoch(Duration::from_secs(time)));
         let not_before = 1_577_836_800;
         check(not_before - 300).unwrap();

@@ -3,13 +3,13 @@
 use nomadd_model::SharedStr;
 use rustls::pki_types::CertificateDer;
 
-use crate::peer::{Identity, Role};
+use crate::peer::{CertificateIdentity, Role};
 
 /// The role that a certificate's names grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CertificateRole {
     /// A server or client.
-    Agent(Identity),
+    Agent(CertificateIdentity),
     /// `nomadctl`, which may use only HTTPS.
     Cli,
     /// No name that nomadd knows.
@@ -33,8 +33,9 @@ pub(crate) fn certificate_role(names: &[String], local_region: &str) -> Certific
         let first = regions.next()?;
         Some(if regions.any(|region| region == local_region) { local_region.to_owned() } else { first })
     };
-    let agent =
-        |role, region: String| CertificateRole::Agent(Identity { role, region: SharedStr::from(region.as_str()) });
+    let agent = |role, region: String| {
+        CertificateRole::Agent(CertificateIdentity { role, region: SharedStr::from(region.as_str()) })
+    };
     if let Some(region) = region_for_role("server") {
         agent(Role::Server, region)
     } else if let Some(region) = region_for_role("client") {
@@ -56,7 +57,7 @@ mod tests {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             assert_eq!(certificate_role(&names, "global"), expected, "{names:?}");
         };
-        let agent = |role, region: &str| CertificateRole::Agent(Identity { role, region: region.into() });
+        let agent = |role, region: &str| CertificateRole::Agent(CertificateIdentity { role, region: region.into() });
         check(&["localhost", "server.global.nomad"], agent(Role::Server, "global"));
         check(&["client.eu-west.nomad"], agent(Role::Client, "eu-west"));
         check(&["client.a.nomad", "server.a.nomad"], agent(Role::Server, "a"));

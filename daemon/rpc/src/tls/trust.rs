@@ -36,9 +36,9 @@ impl CaRemovalSignal {
 
 /// The trusted CAs, and the removal signal shared by the connections opened under them.
 #[derive(Debug, Default)]
-pub(super) struct Roots(Mutex<(Option<Arc<RootCertStore>>, Arc<CaRemovalSignal>)>);
+pub(super) struct TrustedCas(Mutex<(Option<Arc<RootCertStore>>, Arc<CaRemovalSignal>)>);
 
-impl Roots {
+impl TrustedCas {
     /// The removal signal for a new connection.
     pub(super) fn ca_removal_signal(&self) -> Arc<CaRemovalSignal> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).1)

@@ -12,16 +12,19 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     inner: Arc<WebPkiServerVerifier>,
-    check_name: bool,
+    verify_server_hostname: bool,
 }
 
 impl ServerVerifier {
     pub(crate) fn new(
         roots: Arc<RootCertStore>,
         provider: Arc<CryptoProvider>,
-        check_name: bool,
+        verify_server_hostname: bool,
     ) -> Result<Self, VerifierBuilderError> {
-        Ok(Self { inner: WebPkiServerVerifier::builder_with_provider(roots, provider).build()?, check_name })
+        Ok(Self {
+            inner: WebPkiServerVerifier::builder_with_provider(roots, provider).build()?,
+            verify_server_hostname,
+        })
     }
 }
 
@@ -38,7 +41,7 @@ impl ServerCertVerifier for ServerVerifier {
             // rustls checks the name last, so the chain is already verified.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.check_name => Ok(ServerCertVerified::assertion()),
+            )) if !self.verify_server_hostname => Ok(ServerCertVerified::assertion()),
             result => result,
         }
     }

@@ -68,7 +68,7 @@ impl Ca {
 }
 
 /// Overwrites one set of TLS files with another.
-pub fn replace(old: &TlsFiles, new: &TlsFiles) {
+pub fn overwrite_tls_files(old: &TlsFiles, new: &TlsFiles) {
     let copy = |from: &Path, to: &Path| {
         std::fs::copy(from, to).unwrap();
     };

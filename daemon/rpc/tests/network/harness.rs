@@ -126,7 +126,7 @@ impl EchoServer {
         Self::start_at(config, unique_address()).await
     }
     pub async fn start_at(config: NetworkConfig, address: SocketAddr) -> Self {
-        let runtime = Runtime::real(1);
+        let runtime = Runtime::with_blocking_threads(1);
         let network = Network::new(with_long_timeouts(config), runtime.clone()).unwrap();
         let listener = RpcListener::bind(address).await.unwrap();
         let address = listener.address();
@@ -149,13 +149,13 @@ impl EchoServer {
 }
 
 /// Creates the network of a dialing agent.
-pub fn dialer(config: NetworkConfig) -> Network {
-    Network::new(with_long_timeouts(config), Runtime::real(1)).unwrap()
+pub fn dialing_network(config: NetworkConfig) -> Network {
+    Network::new(with_long_timeouts(config), Runtime::with_blocking_threads(1)).unwrap()
 }
 
 /// Connects a new dialing agent to an address.
 pub fn dial(config: NetworkConfig, address: SocketAddr) -> Arc<dyn Connection> {
-    dialer(config).connection(&address.to_string(), TrafficClass::SmallRpcs)
+    dialing_network(config).connection(&address.to_string(), TrafficClass::SmallRpcs)
 }
 
 /// Limits that detect a dead peer quickly but tolerate a briefly overloaded machine.

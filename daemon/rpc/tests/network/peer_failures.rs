@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::harness::{EchoServer, dial, dialer, echo_call, unique_address, with_short_timeouts};
+use crate::harness::{EchoServer, dial, dialing_network, echo_call, unique_address, with_short_timeouts};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -21,19 +21,19 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn start_proxy(to: SocketAddr) -> (SocketAddr, Arc<watch::Sender<bool>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let cut = Arc::new(watch::channel(false).0);
-    let cut_sender = Arc::clone(&cut);
+    let drop_traffic = Arc::new(watch::channel(false).0);
+    let drop_traffic_sender = Arc::clone(&drop_traffic);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let upstream = TcpStream::connect(to).await.unwrap();
             let ((client_read, client_write), (upstream_read, upstream_write)) =
                 (client.into_split(), upstream.into_split());
             for (mut read, mut write) in [(client_read, upstream_write), (upstream_read, client_write)] {
-                let mut cut = cut_sender.subscribe();
+                let mut drop_traffic = drop_traffic_sender.subscribe();
                 tokio::spawn(async move {
                     let copied = tokio::select! {
                         _ = tokio::io::copy(&mut read, &mut write) => true,
-                        () = async { drop(cut.wait_for(|cut| *cut).await) } => false,
+                        () = async { drop(drop_traffic.wait_for(|drop_traffic| *drop_traffic).await) } => false,
                     };
                     if copied {
                         drop(write.shutdown().await);
@@ -44,7 +44,7 @@ async fn start_proxy(to: SocketAddr) -> (SocketAddr, Arc<watch::Sender<bool>>) {
             }
         }
     });
-    (address, cut)
+    (address, drop_traffic)
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn closed_port_is_reported_as_connection_refused() {
     let listener = TcpListener::bind(unique_address()).await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
-    let network = dialer(NetworkConfig::plaintext("global"));
+    let network = dialing_network(NetworkConfig::plaintext("global"));
     let error = echo_call(&*network.connection(&address.to_string(), TrafficClass::SmallRpcs)).await.unwrap_err();
     assert!(matches!(error, RpcError::ConnectionRefused { .. }), "{error:?}");
     assert_eq!(error.reachability(), Reachability::PortClosed);
@@ -62,7 +62,7 @@ async fn closed_port_is_reported_as_connection_refused() {
 
 #[tokio::test]
 async fn unresolvable_address_is_reported() {
-    let network = dialer(NetworkConfig::plaintext("global"));
+    let network = dialing_network(NetworkConfig::plaintext("global"));
     let error = echo_call(&*network.connection("nowhere.invalid:4647", TrafficClass::SmallRpcs)).await.unwrap_err();
     assert!(matches!(error, RpcError::Unresolvable { .. }), "{error:?}");
 }
@@ -92,7 +92,7 @@ async fn slow_dns_lookup_is_reused_by_the_next_dial() {
     let timed_out = Arc::new(watch::channel(false).0);
     let sockets = SlowResolver { address: server.address, timed_out: Arc::clone(&timed_out) };
     let config = NetworkConfig { sockets: Arc::new(sockets), ..NetworkConfig::plaintext("global") };
-    let connection = dialer(config).connection("server.lan:4647", TrafficClass::SmallRpcs);
+    let connection = dialing_network(config).connection("server.lan:4647", TrafficClass::SmallRpcs);
     let error = echo_call(&*connection).await.unwrap_err();
     assert!(matches!(error, RpcError::Unresolvable { .. }), "{error:?}");
     timed_out.send_replace(true);
@@ -127,7 +127,7 @@ async fn dial_outlives_its_call_and_serves_the_next() {
     let attempts = Arc::new(watch::channel(0).0);
     let sockets = FirstAddressHangs { addresses: [unique_address(), server.address], attempts: Arc::clone(&attempts) };
     let config = NetworkConfig { sockets: Arc::new(sockets), ..NetworkConfig::plaintext("global") };
-    let connection = dialer(config).connection("server.lan:4647", TrafficClass::Raft);
+    let connection = dialing_network(config).connection("server.lan:4647", TrafficClass::Raft);
     let mut attempts_rx = attempts.subscribe();
     tokio::select! {
         response = echo_call(&*connection) => panic!("the call should still be pending: {response:?}"),
@@ -163,12 +163,12 @@ async fn lost_listener_ends_subscriptions_and_is_redialled() {
 #[tokio::test]
 async fn unresponsive_link_is_detected_on_both_sides() {
     let server = EchoServer::start(with_short_timeouts(NetworkConfig::plaintext("global"))).await;
-    let (proxy, cut) = start_proxy(server.address).await;
+    let (proxy, drop_traffic) = start_proxy(server.address).await;
     let connection = dial(with_short_timeouts(NetworkConfig::plaintext("global")), proxy);
     let mut updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
     assert_eq!(updates.next::<u64>().await.unwrap().unwrap(), 0);
     let peer = server.last_peer();
-    cut.send_replace(true);
+    drop_traffic.send_replace(true);
     while timeout(TIMEOUT, updates.next::<u64>()).await.unwrap().is_some() {}
     assert_eq!(updates.end_error().unwrap().reachability(), Reachability::Unresponsive, "{:?}", updates.end_error());
     timeout(TIMEOUT, server.echo.unsubscribed.notified()).await.unwrap();

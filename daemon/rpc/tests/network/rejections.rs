@@ -7,7 +7,7 @@ use nomadd_rpc::{Method, NetworkConfig, Role, RpcError, TrafficClass, TunnelHell
 use tokio::net::TcpStream;
 
 use crate::certificates::Ca;
-use crate::harness::{EchoServer, LogCapture, dial, dialer, echo_call};
+use crate::harness::{EchoServer, LogCapture, dial, dialing_network, echo_call};
 
 /// Asserts that the call is rejected, and that the dialer's error and the listener's log explain it.
 async fn assert_rejected(
@@ -130,7 +130,7 @@ async fn agents_of_another_region_are_refused() {
 async fn servers_of_another_region_may_call_hello_and_open_tunnels() {
     let ca = Ca::new();
     let listener = EchoServer::start(tls(ca.server())).await;
-    let network = dialer(NetworkConfig::with_tls("west", ca.issue(&["server.west.nomad"])));
+    let network = dialing_network(NetworkConfig::with_tls("west", ca.issue(&["server.west.nomad"])));
     let connection =
         network.connection_to_region(&listener.address.to_string(), TrafficClass::SmallRpcs, &"global".into());
     assert!(connection.call(Method::ServerHello, Vec::new()).await.is_ok());
@@ -222,7 +222,7 @@ async fn plaintext_and_tls_agents_reject_each_other() {
 #[tokio::test]
 async fn upgrade_mode_allows_plaintext_and_tls() {
     let ca = Ca::new();
-    let mixed = |files| NetworkConfig { upgrade_mode: UpgradeMode::Mixed, ..tls(files) };
+    let mixed = |files| NetworkConfig { upgrade_mode: UpgradeMode::AllowPlaintext, ..tls(files) };
     let listener = EchoServer::start(mixed(ca.server())).await;
     assert!(echo_call(&*dial(NetworkConfig::plaintext("global"), listener.address)).await.is_ok());
     assert!(listener.last_peer().identity.is_none());

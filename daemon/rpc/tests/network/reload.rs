@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use nomadd_rpc::{
-    Connection, Https, HttpsClientAuth, Method, MinTlsVersion, NetworkConfig, Role, TlsError, TlsFiles, TlsPolicy,
-    TrafficClass,
+    Connection, HttpsClientAuth, HttpsTlsConfig, Method, MinTlsVersion, NetworkConfig, Role, TlsError, TlsFiles,
+    TlsPolicy, TrafficClass,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::certificates::{Ca, replace};
-use crate::harness::{EchoServer, LogCapture, dial, dialer, echo_call};
+use crate::certificates::{Ca, overwrite_tls_files};
+use crate::harness::{EchoServer, LogCapture, dial, dialing_network, echo_call};
 
 /// The source port of a connection. A call that finds the connection closed may fail; the next one redials.
 async fn source_port(listener: &EchoServer, connection: &dyn Connection) -> u16 {
@@ -26,14 +26,14 @@ async fn reload_affects_new_connections_and_closes_old_ones_only_when_their_ca_i
     let (old_ca, new_ca) = (Ca::new(), Ca::new());
     let (server, client) = (old_ca.server(), old_ca.client());
     let listener = EchoServer::start(NetworkConfig::with_tls("global", server.clone())).await;
-    let network = dialer(NetworkConfig::with_tls("global", client.clone()));
+    let network = dialing_network(NetworkConfig::with_tls("global", client.clone()));
     let existing = network.connection(&listener.address.to_string(), TrafficClass::SmallRpcs);
     let first_port = source_port(&listener, &*existing).await;
 
     // Both CAs are trusted, and the certificates come from the new one.
     let both_cas = [&old_ca, &new_ca].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat();
-    replace(&server, &new_ca.server());
-    replace(&client, &new_ca.client());
+    overwrite_tls_files(&server, &new_ca.server());
+    overwrite_tls_files(&client, &new_ca.client());
     std::fs::write(&server.ca, both_cas).unwrap();
     listener.network.reload(&server).unwrap();
     assert_eq!(source_port(&listener, &*existing).await, first_port, "an old connection broke");
@@ -65,7 +65,7 @@ fn agent_config(role: Role, files: TlsFiles) -> NetworkConfig {
 async fn reload_rejects_a_certificate_that_peers_would_reject() {
     let (ca, other_ca) = (Ca::new(), Ca::new());
     let listener = EchoServer::start(agent_config(Role::Server, ca.server())).await;
-    let client = dialer(agent_config(Role::Client, ca.client()));
+    let client = dialing_network(agent_config(Role::Client, ca.client()));
     let foreign = |files: TlsFiles| TlsFiles { ca: ca.path("ca.pem"), ..files };
     let unknown_issuer = "was issued by none of the CAs in tls.ca_file";
     for (network, files, explanation) in [
@@ -88,7 +88,7 @@ async fn reload_rejects_a_certificate_that_peers_would_reject() {
     // A client may use a server certificate, and without `verify_server_hostname` one without an agent name.
     client.reload(&ca.server()).unwrap();
     let without_name_check =
-        dialer(NetworkConfig { verify_server_hostname: false, ..agent_config(Role::Server, ca.server()) });
+        dialing_network(NetworkConfig { verify_server_hostname: false, ..agent_config(Role::Server, ca.server()) });
     without_name_check.reload(&ca.issue(&["web.example"])).unwrap();
     for files in
         [foreign(other_ca.server()), ca.client(), ca.issue(&["server.west.nomad"]), ca.issue(&["cli.global.nomad"])]
@@ -102,7 +102,7 @@ async fn rejected_certificate_can_be_replaced_by_another_rejected_one() {
     let (ca, other_ca) = (Ca::new(), Ca::new());
     // Like a single server that needs the certificate only for HTTPS.
     let foreign = || TlsFiles { ca: ca.path("ca.pem"), ..other_ca.server() };
-    let network = dialer(agent_config(Role::Server, foreign()));
+    let network = dialing_network(agent_config(Role::Server, foreign()));
     network.reload(&foreign()).unwrap();
     network.reload(&ca.server()).unwrap();
     assert!(network.reload(&foreign()).is_err(), "a valid certificate was replaced by an invalid one");
@@ -117,7 +117,7 @@ async fn every_step_of_a_ca_rotation_is_accepted() {
         [&old_ca, &new_ca].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat(),
     )
     .unwrap();
-    let network = dialer(agent_config(Role::Server, old_ca.server()));
+    let network = dialing_network(agent_config(Role::Server, old_ca.server()));
     network.reload(&TlsFiles { ca: both_cas.clone(), ..old_ca.server() }).unwrap();
     network.reload(&TlsFiles { ca: both_cas, ..new_ca.server() }).unwrap();
     network.reload(&new_ca.server()).unwrap();
@@ -127,9 +127,9 @@ async fn every_step_of_a_ca_rotation_is_accepted() {
 async fn expired_certificate_at_startup_logs_a_warning() {
     let ca = Ca::new();
     let (log, _guard) = LogCapture::start();
-    drop(dialer(agent_config(Role::Server, ca.server())));
+    drop(dialing_network(agent_config(Role::Server, ca.server())));
     assert_eq!(log.text(), "");
-    drop(dialer(agent_config(Role::Server, ca.issue_until(&["server.global.nomad"], 2020))));
+    drop(dialing_network(agent_config(Role::Server, ca.issue_until(&["server.global.nomad"], 2020))));
     assert!(log.text().contains("expired at 2020-01-01T00:00:00Z: replace it"), "{}", log.text());
 }
 
@@ -153,7 +153,7 @@ async fn invalid_files_are_reported_and_change_nothing() {
     assert!(error.to_string().contains("holds no certificate"), "{error}");
     let wrong_key = TlsFiles { key: ca.client().key, ..good.clone() };
     let error = listener.network.reload(&wrong_key).unwrap_err();
-    assert!(matches!(error, TlsError::Unusable { .. }), "{error:?}");
+    assert!(matches!(error, TlsError::UnusableCertificate { .. }), "{error:?}");
     let keyless = TlsFiles { key: good.cert.clone(), ..good.clone() };
     let error = listener.network.reload(&keyless).unwrap_err();
     assert!(error.to_string().contains("holds no private key"), "{error}");
@@ -162,13 +162,13 @@ async fn invalid_files_are_reported_and_change_nothing() {
 }
 
 /// Whether HTTPS serves a caller with these certificates, or with none.
-async fn https_accepts(https: &Https, ca: &TlsFiles, client_files: Option<&TlsFiles>) -> bool {
+async fn https_accepts(https: &HttpsTlsConfig, ca: &TlsFiles, client_files: Option<&TlsFiles>) -> bool {
     https_negotiate(https, ca, client_files, rustls::ALL_VERSIONS).await.is_some()
 }
 
 /// The version and suite that HTTPS negotiates with a client that offers `versions`.
 async fn https_negotiate(
-    https: &Https,
+    https: &HttpsTlsConfig,
     ca: &TlsFiles,
     client_files: Option<&TlsFiles>,
     versions: &[&'static rustls::SupportedProtocolVersion],
@@ -222,7 +222,7 @@ async fn only_configured_versions_and_suites_are_negotiated() {
         TlsFiles { policy: TlsPolicy { min_version, suites }, ..ca.server() }
     };
     let negotiate = async |files: TlsFiles, versions: &[&'static rustls::SupportedProtocolVersion]| {
-        let https = Https::new(&files, HttpsClientAuth::Disabled).unwrap();
+        let https = HttpsTlsConfig::new(&files, HttpsClientAuth::Disabled).unwrap();
         https_negotiate(&https, &files, None, versions).await
     };
     let defaults = files_with(MinTlsVersion::Tls12, &[]);
@@ -252,7 +252,7 @@ async fn only_configured_versions_and_suites_are_negotiated() {
     assert!(error.contains("tls_cipher_suites"), "{error}");
     // A key that fits none of the suites is rejected at startup.
     let mismatched = files_with(MinTlsVersion::Tls12, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
-    let error = Https::new(&mismatched, HttpsClientAuth::Disabled).unwrap_err().to_string();
+    let error = HttpsTlsConfig::new(&mismatched, HttpsClientAuth::Disabled).unwrap_err().to_string();
     assert!(error.contains("no suite of TLS 1.2 for the ECDSA key") && error.contains("TLS_ECDHE_ECDSA_"), "{error}");
 }
 
@@ -260,9 +260,9 @@ async fn only_configured_versions_and_suites_are_negotiated() {
 async fn https_verifies_client_certificates_if_configured_and_reloads() {
     let ca = Ca::new();
     let (server, cli) = (ca.server(), ca.issue(&["cli.global.nomad"]));
-    let no_client_auth = Https::new(&server, HttpsClientAuth::Disabled).unwrap();
+    let no_client_auth = HttpsTlsConfig::new(&server, HttpsClientAuth::Disabled).unwrap();
     assert!(https_accepts(&no_client_auth, &server, None).await);
-    let with_client_auth = Https::new(&server, HttpsClientAuth::Required).unwrap();
+    let with_client_auth = HttpsTlsConfig::new(&server, HttpsClientAuth::Required).unwrap();
     assert!(!https_accepts(&with_client_auth, &server, None).await);
     assert!(https_accepts(&with_client_auth, &server, Some(&cli)).await);
     let other_ca = Ca::new();

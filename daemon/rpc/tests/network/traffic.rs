@@ -7,7 +7,7 @@ use nomadd_rpc::{Connection, Limits, Method, NetworkConfig, Role, RpcError, Traf
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::certificates::Ca;
-use crate::harness::{EchoServer, dial, dialer, echo_call};
+use crate::harness::{EchoServer, dial, dialing_network, echo_call};
 
 async fn assert_all_traffic_works(listener: NetworkConfig, dialer_config: NetworkConfig) -> EchoServer {
     let listener = EchoServer::start(listener).await;
@@ -89,7 +89,7 @@ async fn errors_round_trip() {
 async fn messages_of_the_largest_size_pass_and_larger_ones_are_refused() {
     let listener = EchoServer::start(NetworkConfig::plaintext("global")).await;
     let connection = dial(NetworkConfig::plaintext("global"), listener.address);
-    let largest = vec![7_u8; nomadd_rpc::MAX_MESSAGE];
+    let largest = vec![7_u8; nomadd_rpc::MAX_MESSAGE_BYTES];
     assert!(connection.call(Method::RaftAppend, largest.clone()).await.unwrap() == largest);
     let error = connection.call(Method::NodeHeartbeat, largest).await.unwrap_err();
     assert!(error.to_string().contains("has 67108864 bytes; at most 1048576"), "{error}");
@@ -238,7 +238,7 @@ async fn call_without_a_response_times_out() {
 async fn one_connection_serves_all_calls_of_a_traffic_class() {
     let limits = Limits { max_connections: 2, ..Limits::default() };
     let listener = EchoServer::start(NetworkConfig { limits, ..NetworkConfig::plaintext("global") }).await;
-    let network = dialer(NetworkConfig::plaintext("global"));
+    let network = dialing_network(NetworkConfig::plaintext("global"));
     let address = listener.address.to_string();
     let (calls, raft, bulk) = (
         network.connection(&address, TrafficClass::SmallRpcs),

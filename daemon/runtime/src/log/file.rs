@@ -21,7 +21,7 @@ pub struct RotatedFile {
 /// The log file cannot be written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open the log file {}; give the agent write access or change log_file", path.display())]
-pub struct FileError {
+pub struct LogFileError {
     path: PathBuf,
     #[source]
     source: std::io::Error,
@@ -35,7 +35,7 @@ impl RotatedFile {
         max_age: Duration,
         max_files: usize,
         now: Time,
-    ) -> Result<Self, FileError> {
+    ) -> Result<Self, LogFileError> {
         let is_directory = path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir();
         let path = if is_directory { path.join("nomad.log") } else { path.to_owned() };
         let open = || -> std::io::Result<(File, u64)> {
@@ -48,7 +48,7 @@ impl RotatedFile {
         };
         match open() {
             Ok((file, written)) => Ok(Self { path, max_bytes, max_age, max_files, file, written, opened_at: now }),
-            Err(source) => Err(FileError { path, source }),
+            Err(source) => Err(LogFileError { path, source }),
         }
     }
 

@@ -31,14 +31,16 @@ impl Version {
         let text = text.trim();
         let text = text.strip_prefix('v').unwrap_or(text);
         let (text, metadata) = text.split_once('+').map_or((text, None), |(text, metadata)| (text, Some(metadata)));
-        if metadata.is_some_and(|metadata| !is_identifiers(metadata)) {
+        if metadata.is_some_and(|metadata| !is_semver_identifier_list(metadata)) {
             return None;
         }
         let numbers_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (numbers, rest) = text.split_at(numbers_end);
         // `1.2beta` is a pre-release too, but a trailing dash is invalid.
         let prerelease = rest.strip_prefix('-').unwrap_or(rest);
-        if rest.starts_with('-') && prerelease.is_empty() || !prerelease.is_empty() && !is_identifiers(prerelease) {
+        if rest.starts_with('-') && prerelease.is_empty()
+            || !prerelease.is_empty() && !is_semver_identifier_list(prerelease)
+        {
             return None;
         }
         let mut segments = Vec::with_capacity(3);
@@ -131,7 +133,7 @@ fn suffix_parts(suffix: &str) -> impl Iterator<Item = &str> {
     suffix.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty())
 }
 
-fn is_identifiers(text: &str) -> bool {
+fn is_semver_identifier_list(text: &str) -> bool {
     text.split('.')
         .all(|part| !part.is_empty() && part.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'~'))
 }

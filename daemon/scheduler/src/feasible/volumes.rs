@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{Allocation, AllocationId, CSITopology, Node, NodeId, SharedStr};
-use nomadd_state::{State, StoredCsiVolume, StoredHostVolume, allocation_index, host_requests_conflict};
+use nomadd_state::{State, StoredCsiVolume, StoredHostVolume, allocation_name_index, host_volume_requests_conflict};
 
 use crate::ask::Ask;
 use crate::placer::is_live;
@@ -57,7 +57,7 @@ pub enum VolumeObstacle {
     /// The volume cannot be reached from the node.
     Topology { id: String },
     /// Another job's claim excludes this one.
-    Claimed { id: String, holder: String, read_only: bool },
+    Claimed { id: String, claim_description: String, read_only: bool },
     /// The node has no usable host volume of this name.
     HostMissing { name: String },
     /// The node lacks the host volume plugin that would create the volume.
@@ -216,7 +216,7 @@ fn obstacle_on_every_node(
     // the client.
     let mut conflicts = stored.conflicts(&modes.access_mode, read_only);
     let claim = conflicts.find(|claim| claim.job_id != ask.job.id || state.allocation(claim.alloc_id).is_none())?;
-    Some(VolumeObstacle::Claimed { id, holder: state.describe_claim(stored, claim), read_only })
+    Some(VolumeObstacle::Claimed { id, claim_description: state.describe_claim(stored, claim), read_only })
 }
 
 impl CsiNeed<'_> {
@@ -327,9 +327,10 @@ impl HostNeed<'_> {
         // A client starts an allocation only after its predecessor of the same name has stopped.
         let is_replaced = |user: &Allocation| {
             (user.desired_status.is_terminal() || planned.stopped.contains(&user.id))
-                && (&user.job_id, &user.task_group, allocation_index(user)) == (&ask.job.id, &ask.group.name, index)
+                && (&user.job_id, &user.task_group, allocation_name_index(user))
+                    == (&ask.job.id, &ask.group.name, index)
         };
-        let excludes = |other: &VolumeRequest| !other.is_csi() && host_requests_conflict(request, other);
+        let excludes = |other: &VolumeRequest| !other.is_csi() && host_volume_requests_conflict(request, other);
         let mut uses = state.host_volume_requests(node.id, &ask.job.namespace, &self.name);
         if planned.uses_on(node.id).any(|(_, source, other)| *source == self.name && excludes(other))
             || uses.any(|(user, other)| excludes(other) && !is_replaced(user))

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{AllocationMetric, NodeScoreMeta, Resources, TaskGroup};
 
 use super::row_status::ExclusionKind;
-use super::run::count_at;
+use super::run::value_at_row;
 use super::{PlacementRequest, PlacementRun, Placer};
 use crate::feasible;
 use crate::offer::amount_on_node;
@@ -28,7 +28,7 @@ impl PlacementRun<'_, '_> {
         let mut applied_scores =
             vec![binpack::fit_score(placer.algorithm, node_row.used.plus(amount), node_row.capacity)];
         scores.insert("binpack".to_owned(), applied_scores[0]);
-        let collisions = count_at(&self.group_counts_by_row, row);
+        let collisions = value_at_row(&self.group_counts_by_row, row);
         let anti_affinity = if collisions > 0 { binpack::anti_affinity(collisions, self.ask.group.count) } else { 0.0 };
         let penalty = if penalized_rows.contains(&row) { -1.0 } else { 0.0 };
         let affinity = self.affinity.get(row as usize).copied().unwrap_or(0.0);
@@ -42,7 +42,7 @@ impl PlacementRun<'_, '_> {
                 applied_scores.push(score);
             }
         }
-        let boost = self.candidate_index.spreads.boost(count_at(&self.spread_tuples, row));
+        let boost = self.candidate_index.spreads.boost(value_at_row(&self.spread_tuples, row));
         if boost != 0.0 {
             scores.insert("allocation-spread".to_owned(), boost);
             applied_scores.push(boost);

@@ -17,7 +17,7 @@ use crate::feasible::volumes::VolumeNeeds;
 use crate::fleet::{Row, ScoreCache};
 use crate::offer::amount_on_node;
 use crate::rank::binpack::{self, ResourceAmount};
-use crate::rank::index::{CandidateIndex, Entry, SpreadCost};
+use crate::rank::index::{CandidateIndex, ScoredNode, SpreadCost};
 use crate::rank::spread::Spreads;
 
 /// The placement state of one group.
@@ -66,7 +66,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             volume_parked: Vec::new(),
             volume_needs: None,
         };
-        run.count_live(placer);
+        run.count_live_allocations(placer);
         // Reserved cores amount to different MHz on each node, so their scores are not cached.
         let mut score_cache =
             (ask.cores == 0).then(|| placer.fleet.take_score_cache(placer.algorithm, ask.resource_amount));
@@ -90,13 +90,13 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     /// Counts the existing allocations.
-    fn count_live(&mut self, placer: &Placer<'_>) {
+    fn count_live_allocations(&mut self, placer: &Placer<'_>) {
         let ask = self.ask;
         let group_rows = placer.live_rows.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
         // Other groups matter only to a job-level `distinct_*` constraint.
-        let counts_job = ask.distinct_hosts == Some(ConstraintScope::Job)
+        let has_job_constraint = ask.distinct_hosts == Some(ConstraintScope::Job)
             || ask.distinct_properties.iter().any(|property| property.scope == ConstraintScope::Job);
-        let others = counts_job.then(|| {
+        let others = has_job_constraint.then(|| {
             let groups = placer.live_rows.iter().filter(|(name, _)| **name != ask.group.name);
             // A group is placed in one run, so earlier placements belong to other groups.
             groups.flat_map(|(_, rows)| rows.values()).chain(&placer.placed_rows)
@@ -244,8 +244,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     /// The resources that the group would use on a row. For an excluded row, records the reason and returns `None`.
     fn amount_if_fits(&mut self, placer: &Placer<'_>, row: u32, node_row: &Row) -> Option<ResourceAmount> {
         let has_conflict = match self.ask.distinct_hosts {
-            Some(ConstraintScope::Job) => count_at(&self.job_counts_by_row, row) > 0,
-            Some(ConstraintScope::Group) => count_at(&self.group_counts_by_row, row) > 0,
+            Some(ConstraintScope::Job) => value_at_row(&self.job_counts_by_row, row) > 0,
+            Some(ConstraintScope::Group) => value_at_row(&self.group_counts_by_row, row) > 0,
             None => false,
         };
         if has_conflict {
@@ -268,7 +268,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     /// The count and sum of a row's scores, given its bin-packing score.
     fn score_totals(&self, row: u32, binpack_score: f64) -> (u32, f64) {
         let (mut score_count, mut sum) = (1, binpack_score);
-        let collisions = count_at(&self.group_counts_by_row, row);
+        let collisions = value_at_row(&self.group_counts_by_row, row);
         if collisions > 0 {
             score_count += 1;
             sum += binpack::anti_affinity(collisions, self.ask.group.count);
@@ -288,7 +288,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         self.candidate_index.remove(row);
         self.set_status(placer, row, CANDIDATE);
         if let Some((score_count, sum)) = self.score(placer, row) {
-            let tuple = count_at(&self.spread_tuples, row);
+            let tuple = value_at_row(&self.spread_tuples, row);
             self.candidate_index.insert(row, tuple, score_count, sum);
         }
     }
@@ -340,7 +340,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
                 // Existing allocations may be on nodes that are not candidates and have no cached tuple.
                 let is_cached = self.statuses.get(row) == CANDIDATE;
                 let tuple = if is_cached {
-                    count_at(&self.spread_tuples, row)
+                    value_at_row(&self.spread_tuples, row)
                 } else {
                     self.candidate_index.spreads.tuple(node)
                 };
@@ -358,8 +358,8 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         if let Some(choice) = request.preferred_row.and_then(|row| self.place_on(placer, row, request)) {
             return Some(choice);
         }
-        let mut skipped: Vec<Entry> = Vec::new();
-        let mut penalized: Option<(Entry, f64)> = None;
+        let mut skipped: Vec<ScoredNode> = Vec::new();
+        let mut penalized: Option<(ScoredNode, f64)> = None;
         let mut chosen = None;
         while let Some(entry) = self.candidate_index.pop() {
             let score = self.candidate_index.final_score(&entry);
@@ -377,24 +377,24 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
             }
             // A penalized node still wins if its score after the penalty is higher.
             if let Some((penalized_entry, best)) = penalized.take_if(|(_, best)| *best > score)
-                && let Some(resources) = self.verify(placer, penalized_entry.row, request)
+                && let Some(resources) = self.run_final_checks(placer, penalized_entry.row, request)
             {
                 skipped.push(entry);
                 chosen = Some((penalized_entry, best, resources));
                 break;
             }
-            if let Some(resources) = self.verify(placer, entry.row, request) {
+            if let Some(resources) = self.run_final_checks(placer, entry.row, request) {
                 chosen = Some((entry, score, resources));
                 break;
             }
         }
         if chosen.is_none()
             && let Some((penalized_entry, best)) = penalized.take()
-            && let Some(resources) = self.verify(placer, penalized_entry.row, request)
+            && let Some(resources) = self.run_final_checks(placer, penalized_entry.row, request)
         {
             chosen = Some((penalized_entry, best, resources));
         }
-        let cost = self.candidate_index.last_cost();
+        let cost = self.candidate_index.last_spread_cost();
         skipped.extend(penalized.map(|(entry, _)| entry));
         for entry in skipped {
             self.candidate_index.put_back(entry);
@@ -417,7 +417,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         if self.statuses.get(row) != CANDIDATE {
             return None;
         }
-        let resources = self.verify(placer, row, request)?;
+        let resources = self.run_final_checks(placer, row, request)?;
         let meta = self.score_breakdown(placer, row, &request.penalized_rows);
         let score = meta.norm_score;
         self.spread_cost = SpreadCost::default();
@@ -427,7 +427,7 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
 
     /// Runs the final checks on the selected node, and excludes the node if they fail. On success, `Placer::offer` has
     /// reserved its ports, cores and devices for this plan.
-    fn verify(
+    fn run_final_checks(
         &mut self,
         placer: &mut Placer<'_>,
         row: u32,
@@ -468,10 +468,10 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
     }
 
     /// Recomputes why a row is excluded after stops on it were reverted.
-    pub fn recheck(&mut self, placer: &mut Placer<'_>, row: u32, request: &PlacementRequest) {
+    pub fn recompute_exclusion(&mut self, placer: &mut Placer<'_>, row: u32, request: &PlacementRequest) {
         self.rescore(placer, row);
         if self.statuses.get(row) == CANDIDATE
-            && let Some(Some(resources)) = self.verify(placer, row, request)
+            && let Some(Some(resources)) = self.run_final_checks(placer, row, request)
         {
             placer.withdraw_offer(row, &resources);
         }
@@ -482,12 +482,12 @@ impl<'a, 'b> PlacementRun<'a, 'b> {
         self.set_status(placer, row, reason);
     }
 
-    fn penalized_score(&self, entry: &Entry) -> f64 {
-        let (row, tuple) = (entry.row, count_at(&self.spread_tuples, entry.row));
+    fn penalized_score(&self, entry: &ScoredNode) -> f64 {
+        let (row, tuple) = (entry.row, value_at_row(&self.spread_tuples, entry.row));
         let mut score_count = 2;
         score_count +=
-            u32::from(count_at(&self.group_counts_by_row, row) > 0) + u32::from(!self.ask.affinities.is_empty());
-        crate::rank::index::mean(entry.score_sum - 1.0, score_count, self.candidate_index.spreads.boost(tuple))
+            u32::from(value_at_row(&self.group_counts_by_row, row) > 0) + u32::from(!self.ask.affinities.is_empty());
+        crate::rank::index::mean_score(entry.score_sum - 1.0, score_count, self.candidate_index.spreads.boost(tuple))
     }
 
     /// Commits a choice: adds it to the node's usage, counts the allocation and rescores the node.
@@ -522,8 +522,8 @@ fn affinity_score(ask: &Ask<'_>, node: &Node) -> f64 {
     if total > 0.0 { sum / total } else { 0.0 }
 }
 
-pub(super) fn count_at(counts: &[u32], row: u32) -> u32 {
-    counts.get(row as usize).copied().unwrap_or(0)
+pub(super) fn value_at_row(values: &[u32], row: u32) -> u32 {
+    values.get(row as usize).copied().unwrap_or(0)
 }
 
 fn set_at<T>(values: &mut [T], row: u32, value: T) {

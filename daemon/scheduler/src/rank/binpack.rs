@@ -15,7 +15,7 @@ pub struct ResourceAmount {
 
 impl ResourceAmount {
     /// The CPU, memory and disk of a footprint (the total resources of an allocation).
-    pub const fn from_footprint(footprint: &ComparableResources) -> Self {
+    pub const fn from_comparable(footprint: &ComparableResources) -> Self {
         Self { cpu: footprint.cpu_shares, memory: footprint.memory_mb, disk: footprint.disk_mb }
     }
     /// The sum.
@@ -83,7 +83,7 @@ pub fn anti_affinity(collisions: u32, count: i64) -> f64 {
 }
 
 /// The `preemption` score of preempting allocations with these priorities.
-pub fn preemption(priorities: impl Iterator<Item = i64>) -> f64 {
+pub fn preemption_score(priorities: impl Iterator<Item = i64>) -> f64 {
     let (mut highest, mut sum) = (0, 0);
     for priority in priorities {
         highest = highest.max(priority);
@@ -123,7 +123,7 @@ mod tests {
         assert!((anti_affinity(2, 3) - -1.0).abs() < 1e-12);
         // net_priority = 30 + 60/30 = 32
         let expected = 1.0 / (1.0 + (0.0048f64 * (32.0 - 2048.0)).exp());
-        assert!((preemption([30, 20, 10].into_iter()) - expected).abs() < 1e-12);
+        assert!((preemption_score([30, 20, 10].into_iter()) - expected).abs() < 1e-12);
     }
 
     #[test]

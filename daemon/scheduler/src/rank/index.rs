@@ -22,7 +22,7 @@ const MAX_TRADE_PER_PLACEMENT: f64 = 0.5;
 
 /// A node that fits, with the sum of its scores without the spread score and the reschedule penalty.
 #[derive(Debug, Clone, Copy)]
-pub struct Entry {
+pub struct ScoredNode {
     sort_key: u64,
     /// The sum of scores.
     pub score_sum: f64,
@@ -32,18 +32,18 @@ pub struct Entry {
     bucket: u32,
 }
 
-impl PartialEq for Entry {
+impl PartialEq for ScoredNode {
     fn eq(&self, other: &Self) -> bool {
         self.sort_key == other.sort_key && self.row == other.row
     }
 }
-impl Eq for Entry {}
-impl PartialOrd for Entry {
+impl Eq for ScoredNode {}
+impl PartialOrd for ScoredNode {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Entry {
+impl Ord for ScoredNode {
     fn cmp(&self, other: &Self) -> Ordering {
         self.sort_key.cmp(&other.sort_key).then_with(|| other.row.cmp(&self.row))
     }
@@ -60,7 +60,7 @@ pub struct SpreadCost {
 struct Bucket {
     tuple: u32,
     score_count: u32,
-    heap: BinaryHeap<Entry>,
+    heap: BinaryHeap<ScoredNode>,
 }
 
 /// All candidates of one group.
@@ -76,21 +76,21 @@ pub struct CandidateIndex {
     generations: Vec<u32>,
     seed: u64,
     is_coarse: bool,
-    spare_buffers: Vec<Vec<Entry>>,
+    spare_buffers: Vec<Vec<ScoredNode>>,
     /// During bulk insertion: the key and bucket of the previous candidate.
     last_bucket: ((u32, u32), u32),
-    pending_entries: Vec<Vec<Entry>>,
+    pending_entries: Vec<Vec<ScoredNode>>,
     /// The sum of the best scores so far. `traded` is the part of it that was traded for spreads.
     best_sum: f64,
     traded: f64,
-    last_cost: SpreadCost,
+    last_spread_cost: SpreadCost,
     /// The group's spread state.
     pub spreads: Spreads,
 }
 
 impl CandidateIndex {
     /// Creates an empty index. `generations` must be zeroed and as long as the fleet; `spare_buffers` holds buffers to reuse.
-    pub fn new(generations: Vec<u32>, spare_buffers: Vec<Vec<Entry>>, seed: u64, spreads: Spreads) -> Self {
+    pub fn new(generations: Vec<u32>, spare_buffers: Vec<Vec<ScoredNode>>, seed: u64, spreads: Spreads) -> Self {
         Self {
             buckets: Vec::new(),
             bucket_ids: HashMap::new(),
@@ -104,13 +104,13 @@ impl CandidateIndex {
             seed,
             best_sum: 0.0,
             traded: 0.0,
-            last_cost: SpreadCost::default(),
+            last_spread_cost: SpreadCost::default(),
             spreads,
         }
     }
 
     /// Returns the buffers that were passed to `new`.
-    pub fn into_buffers(self) -> (Vec<u32>, Vec<Vec<Entry>>) {
+    pub fn into_buffers(self) -> (Vec<u32>, Vec<Vec<ScoredNode>>) {
         let Self { generations, mut spare_buffers, buckets, .. } = self;
         for bucket in buckets {
             let mut entries = bucket.heap.into_vec();
@@ -159,7 +159,7 @@ impl CandidateIndex {
             self.pending_entries.push(self.spare_buffers.pop().unwrap_or_default());
         }
         let generation = self.generations.get(row as usize).copied().unwrap_or(0);
-        let entry = Entry { sort_key: self.sort_key(row, score_sum), score_sum, row, generation, bucket };
+        let entry = ScoredNode { sort_key: self.sort_key(row, score_sum), score_sum, row, generation, bucket };
         if let Some(entries) = self.pending_entries.get_mut(bucket as usize) {
             entries.push(entry);
         }
@@ -178,12 +178,12 @@ impl CandidateIndex {
     pub fn insert(&mut self, row: u32, tuple: u32, score_count: u32, score_sum: f64) {
         let generation = self.remove(row);
         let bucket = self.bucket(tuple, score_count);
-        let entry = Entry { sort_key: self.sort_key(row, score_sum), score_sum, row, generation, bucket };
+        let entry = ScoredNode { sort_key: self.sort_key(row, score_sum), score_sum, row, generation, bucket };
         self.put_back(entry);
     }
 
     /// Reinserts an entry that `pop` returned.
-    pub fn put_back(&mut self, entry: Entry) {
+    pub fn put_back(&mut self, entry: ScoredNode) {
         if let Some(bucket) = self.buckets.get_mut(entry.bucket as usize) {
             bucket.heap.push(entry);
         }
@@ -202,20 +202,20 @@ impl CandidateIndex {
     }
 
     /// Whether an entry is not stale.
-    fn is_current(&self, entry: &Entry) -> bool {
+    fn is_current(&self, entry: &ScoredNode) -> bool {
         self.generations.get(entry.row as usize) == Some(&entry.generation)
     }
 
     /// The final score of an entry.
-    pub fn final_score(&self, entry: &Entry) -> f64 {
+    pub fn final_score(&self, entry: &ScoredNode) -> f64 {
         self.buckets.get(entry.bucket as usize).map_or(f64::NEG_INFINITY, |bucket| {
-            mean(entry.score_sum, bucket.score_count, self.spreads.boost(bucket.tuple))
+            mean_score(entry.score_sum, bucket.score_count, self.spreads.boost(bucket.tuple))
         })
     }
 
     /// The cost of the entry that `pop` last returned.
-    pub fn last_cost(&self) -> SpreadCost {
-        self.last_cost
+    pub fn last_spread_cost(&self) -> SpreadCost {
+        self.last_spread_cost
     }
 
     /// Charges a chosen entry's cost to the spread budget.
@@ -225,10 +225,10 @@ impl CandidateIndex {
     }
 
     /// Removes and returns the best candidate.
-    pub fn pop(&mut self) -> Option<Entry> {
+    pub fn pop(&mut self) -> Option<ScoredNode> {
         loop {
             let (position, cost) = self.best_bucket()?;
-            self.last_cost = cost;
+            self.last_spread_cost = cost;
             let bucket = self.buckets.get_mut(position)?;
             let entry = bucket.heap.pop();
             self.refresh_final_score(position);
@@ -272,8 +272,10 @@ impl CandidateIndex {
         while bucket.heap.peek().is_some_and(|top| self.generations.get(top.row as usize) != Some(&top.generation)) {
             bucket.heap.pop();
         }
-        let score =
-            bucket.heap.peek().map(|top| mean(top.score_sum, bucket.score_count, self.spreads.boost(bucket.tuple)));
+        let score = bucket
+            .heap
+            .peek()
+            .map(|top| mean_score(top.score_sum, bucket.score_count, self.spreads.boost(bucket.tuple)));
         if let Some(slot) = self.final_scores.get_mut(position) {
             *slot = score.unwrap_or(f64::NEG_INFINITY);
         }
@@ -307,7 +309,7 @@ impl CandidateIndex {
 
 /// The mean of the scores, including the spread score unless it is zero.
 #[inline]
-pub fn mean(sum: f64, score_count: u32, boost: f64) -> f64 {
+pub fn mean_score(sum: f64, score_count: u32, boost: f64) -> f64 {
     if boost == 0.0 { sum / f64::from(score_count.max(1)) } else { (sum + boost) / f64::from(score_count + 1) }
 }
 

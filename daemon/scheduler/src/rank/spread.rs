@@ -16,18 +16,18 @@ const ABSENT: u32 = u32::MAX;
 
 /// The counts of one spread block.
 #[derive(Debug)]
-struct Block {
+struct SpreadBlock {
     attribute: Target,
     /// Weight over the sum of weights.
     relative_weight: f64,
     has_targets: bool,
     values: HashMap<String, u32>,
     /// The target count of each value, or `None` if no target covers it.
-    desired: Vec<Option<f64>>,
+    target_counts: Vec<Option<f64>>,
     /// For each value, the index of its count in `used`. All values that the implicit target covers share one count.
     counter_index: Vec<u32>,
     used: Vec<i64>,
-    implicit_target: Option<f64>,
+    implicit_target_count: Option<f64>,
     /// The tuples that contain each value.
     tuples: Vec<Vec<u32>>,
 }
@@ -35,7 +35,7 @@ struct Block {
 /// The spread blocks of one group and their counts.
 #[derive(Debug)]
 pub struct Spreads {
-    blocks: Vec<Block>,
+    blocks: Vec<SpreadBlock>,
     /// Values of each tuple, one per block.
     tuples: Vec<Vec<u32>>,
     tuple_ids: HashMap<Vec<u32>, u32>,
@@ -46,7 +46,7 @@ pub struct Spreads {
     group_count: f64,
     lowest_boost: f64,
     /// The minimum and maximum count of each even spread when `boosts` was computed.
-    bounds: Vec<(i64, i64)>,
+    count_bounds: Vec<(i64, i64)>,
     scratch: Vec<u32>,
 }
 
@@ -55,20 +55,20 @@ impl Spreads {
     pub fn new(asks: &[SpreadAsk], sum_of_weights: f64, count: i64) -> Self {
         let blocks = asks
             .iter()
-            .map(|ask| Block {
+            .map(|ask| SpreadBlock {
                 attribute: ask.target.clone(),
                 relative_weight: if sum_of_weights > 0.0 { ask.weight / sum_of_weights } else { 0.0 },
                 has_targets: !ask.desired.is_empty(),
-                implicit_target: ask.desired.get("*").copied(),
+                implicit_target_count: ask.desired.get("*").copied(),
                 values: HashMap::new(),
-                desired: Vec::new(),
+                target_counts: Vec::new(),
                 counter_index: Vec::new(),
                 used: Vec::new(),
                 tuples: Vec::new(),
             })
             .collect::<Vec<_>>();
         let mut spreads = Self {
-            bounds: vec![(0, 0); blocks.len()],
+            count_bounds: vec![(0, 0); blocks.len()],
             blocks,
             tuples: Vec::new(),
             tuple_ids: HashMap::new(),
@@ -169,7 +169,7 @@ impl Spreads {
 
     /// Recomputes all scores.
     pub fn refresh_all(&mut self) {
-        self.bounds = self.blocks.iter().map(Block::bounds).collect();
+        self.count_bounds = self.blocks.iter().map(SpreadBlock::bounds).collect();
         for tuple in 0..self.tuples.len() {
             self.rescore(tuple);
         }
@@ -178,9 +178,12 @@ impl Spreads {
     /// Recomputes the scores that depend on this tuple's counts. Returns the affected tuples, or `None` for all.
     pub fn refresh(&mut self, tuple: u32) -> Option<Vec<u32>> {
         let lowest = self.lowest_boost;
-        let bounds_changed =
-            self.blocks.iter().zip(&self.bounds).any(|(block, bounds)| !block.has_targets && block.bounds() != *bounds);
-        let has_implicit_target = self.blocks.iter().any(|block| block.implicit_target.is_some());
+        let bounds_changed = self
+            .blocks
+            .iter()
+            .zip(&self.count_bounds)
+            .any(|(block, bounds)| !block.has_targets && block.bounds() != *bounds);
+        let has_implicit_target = self.blocks.iter().any(|block| block.implicit_target_count.is_some());
         if bounds_changed || has_implicit_target {
             self.refresh_all();
             return None;
@@ -205,7 +208,7 @@ impl Spreads {
     fn rescore(&mut self, tuple: usize) {
         let Some(values) = self.tuples.get(tuple) else { return };
         let mut sum = 0.0;
-        for ((block, value), bounds) in self.blocks.iter().zip(values).zip(&self.bounds) {
+        for ((block, value), bounds) in self.blocks.iter().zip(values).zip(&self.count_bounds) {
             sum += block.contribution(*value, *bounds, &mut self.lowest_boost);
         }
         let full = self.blocks.iter().zip(values).any(|(block, value)| block.is_full(*value, self.group_count));
@@ -215,23 +218,23 @@ impl Spreads {
     }
 }
 
-impl Block {
+impl SpreadBlock {
     fn intern(&mut self, value: &str, desired: Option<f64>) -> u32 {
         let id = self.used.len() as u32;
         self.values.insert(value.to_owned(), id);
         // Values without a target fall under the implicit target, which counts them together.
-        let uses_implicit_target = desired.is_none() && self.implicit_target.is_some();
+        let uses_implicit_target = desired.is_none() && self.implicit_target_count.is_some();
         let shared_counter_index =
             if uses_implicit_target { (0..id).find(|other| self.uses_implicit_target(*other)) } else { None };
         self.counter_index.push(shared_counter_index.unwrap_or(id));
-        self.desired.push(if uses_implicit_target { None } else { desired });
+        self.target_counts.push(if uses_implicit_target { None } else { desired });
         self.used.push(0);
         self.tuples.push(Vec::new());
         id
     }
 
     fn uses_implicit_target(&self, value: u32) -> bool {
-        self.implicit_target.is_some() && self.desired.get(value as usize).is_some_and(Option::is_none)
+        self.implicit_target_count.is_some() && self.target_counts.get(value as usize).is_some_and(Option::is_none)
     }
 
     fn used(&self, value: u32) -> i64 {
@@ -253,7 +256,9 @@ impl Block {
     /// Whether one more allocation would exceed the value's target, or its share of an even spread.
     fn is_full(&self, value: u32, group_count: f64) -> bool {
         let target_count = match self.has_targets {
-            true => self.desired.get(value as usize).copied().flatten().or(self.implicit_target).unwrap_or(0.0),
+            true => {
+                self.target_counts.get(value as usize).copied().flatten().or(self.implicit_target_count).unwrap_or(0.0)
+            }
             false => group_count / self.values.len().max(1) as f64,
         };
         value == ABSENT || (self.used(value) + 1) as f64 > (target_count - 1e-9).ceil()
@@ -272,7 +277,7 @@ impl Block {
                 _ => (max - min) as f64 / min as f64,
             };
         }
-        let desired = self.desired.get(value as usize).copied().flatten().or(self.implicit_target);
+        let desired = self.target_counts.get(value as usize).copied().flatten().or(self.implicit_target_count);
         match desired {
             None => -1.0,
             Some(0.0) => *lowest,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use nomadd_model::{Allocation, AllocationId, DeploymentId, DeploymentStatus, TaskGroup};
 
-use crate::reconcile::classify::{is_replaced, is_terminal};
+use crate::reconcile::classify::{is_terminal, is_unknown_with_replacement};
 use crate::reconcile::deployment::{self, update_strategy};
-use crate::reconcile::names::allocation_index;
+use crate::reconcile::names::allocation_name_index;
 use crate::reconcile::{AllocationSet, ReconcileContext};
 
 /// The allocations of a group by their role in a rollout.
 #[derive(Default)]
-pub struct Roles {
+pub struct AllocationsByRole {
     /// Canaries that await promotion.
     pub canaries: Vec<Arc<Allocation>>,
     /// Canaries of a deployment that failed or was cancelled before their promotion.
@@ -23,7 +23,7 @@ pub struct Roles {
 
 /// The version that keeps a group at its count while canaries await promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Baseline {
+pub struct BaselineVersion {
     /// The job version.
     pub version: u64,
     /// The deployment that rolled it out.
@@ -35,7 +35,7 @@ pub fn is_canary(allocation: &Allocation) -> bool {
     allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
 }
 
-impl Roles {
+impl AllocationsByRole {
     /// Partitions the allocations of a group.
     pub fn new(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>) -> Self {
         let mut roles = Self::default();
@@ -52,7 +52,7 @@ impl Roles {
     }
 }
 
-impl Baseline {
+impl BaselineVersion {
     /// The newest earlier version among the regular allocations. The state keeps a version while allocations refer to
     /// it, so it can be placed even after it has left the job's version history.
     pub fn from_allocations(cx: &ReconcileContext<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
@@ -73,7 +73,7 @@ pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: 
         || destructive.values().any(|allocation| !is_terminal(allocation) && is_of_earlier_version(cx, allocation));
     let count = match cx.deployment.and_then(|deployment| deployment.task_groups.get(&group.name)) {
         Some(state) if deployment::is_canarying(cx.deployment, &group.name) => state.desired_canaries,
-        None if !cx.batch && !cx.version_had_deployment(&group.name) && is_update() => {
+        None if !cx.is_batch_job && !cx.version_had_deployment(&group.name) && is_update() => {
             update_strategy(group).map_or(0, |update| update.canary)
         }
         _ => 0,
@@ -83,7 +83,7 @@ pub fn desired_count(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: 
 
 /// The indexes for new canaries: first those of the allocations to replace, then the lowest ones that no canary has.
 pub fn pick_indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
-    let to_replace: BTreeSet<u64> = destructive.values().map(|allocation| allocation_index(allocation)).collect();
+    let to_replace: BTreeSet<u64> = destructive.values().map(|allocation| allocation_name_index(allocation)).collect();
     to_replace.into_iter().chain(0..).filter(|index| taken.insert(*index)).take(count).collect()
 }
 
@@ -93,12 +93,12 @@ pub fn superseded(cx: &ReconcileContext<'_>, group: &str, untainted: &Allocation
     let placed = state.filter(|state| state.promoted).map_or(&[][..], |state| &state.placed_canaries);
     let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|allocation| !is_terminal(allocation));
     let (indexes, versions): (BTreeSet<u64>, Vec<u64>) =
-        live.map(|allocation| (allocation_index(allocation), allocation.job_version)).unzip();
+        live.map(|allocation| (allocation_name_index(allocation), allocation.job_version)).unzip();
     let Some(version) = versions.into_iter().min() else { return Vec::new() };
     let old = untainted
         .values()
-        .filter(|allocation| allocation.job_version < version && indexes.contains(&allocation_index(allocation)));
-    old.filter(|allocation| !allocation.desired_status.is_terminal() && !is_replaced(allocation))
+        .filter(|allocation| allocation.job_version < version && indexes.contains(&allocation_name_index(allocation)));
+    old.filter(|allocation| !allocation.desired_status.is_terminal() && !is_unknown_with_replacement(allocation))
         .map(|allocation| allocation.id)
         .collect()
 }

@@ -50,7 +50,7 @@ pub fn awaits_successor(job: &Job, allocation: &Allocation) -> bool {
 pub fn is_expired(cx: &ReconcileContext<'_>, allocation: &Allocation, lost_after: Duration) -> bool {
     let expires_at = unknown_since(allocation).plus(lost_after);
     allocation.client_status == ClientStatus::Unknown
-        && (cx.is_followup_for(allocation) || expires_at <= cx.now.plus(reschedule::IMMEDIATE_WINDOW))
+        && (cx.is_followup_for(allocation) || expires_at <= cx.now.plus(reschedule::IMMEDIATE_RESCHEDULE_WINDOW))
 }
 
 /// When an allocation became unknown.
@@ -75,40 +75,40 @@ pub fn is_serving(allocation: &Allocation) -> bool {
 }
 
 /// Whether an unknown allocation has a replacement, so that the two must count as one.
-pub fn is_replaced(allocation: &Allocation) -> bool {
+pub fn is_unknown_with_replacement(allocation: &Allocation) -> bool {
     allocation.client_status == ClientStatus::Unknown && !allocation.next_allocation.is_none()
 }
 
 /// Whether an allocation was serving, is now unreachable but may return, and has no replacement.
 pub fn is_unreachable(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
-    if !is_serving(allocation) || is_replaced(allocation) {
+    if !is_serving(allocation) || is_unknown_with_replacement(allocation) {
         return false;
     }
     // Its node may have disconnected just now, before any plan marked the allocation unknown.
     allocation.client_status == ClientStatus::Unknown
-        || (cx.node)(allocation.node_id).is_none_or(|node| node.status != NodeStatus::Ready)
+        || (cx.node_by_id)(allocation.node_id).is_none_or(|node| node.status != NodeStatus::Ready)
 }
 
 /// Whether an update must wait for an allocation that was serving, because its host is shutting down, it is
 /// unreachable, or it is restarting after either. Without `lost_after` it could be unreachable forever, so the update
 /// does not wait.
 pub fn blocks_update(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
-    let node = (cx.node)(allocation.node_id);
+    let node = (cx.node_by_id)(allocation.node_id);
     let host_shutting_down = node.is_some_and(|node| node.status == NodeStatus::Initializing);
     // An allocation of an older version is itself updated, before any that is serving.
     let is_restarting = allocation.client_status == ClientStatus::Pending
         && (host_shutting_down || needs_reconnect(allocation))
         && is_healthy(allocation)
-        && cx.is_current(allocation);
+        && cx.runs_current_version(allocation);
     (is_restarting || is_unreachable(cx, allocation))
         && (host_shutting_down || cx.disconnect_rules(allocation).lost_after.is_some())
 }
 
 /// Sets a terminal client status on stopped allocations whose node went away before reporting one. Otherwise a
 /// successor that waits for their ephemeral disk would wait forever.
-pub fn mark_terminal(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) -> Vec<AllocationStop> {
+pub fn mark_stopped_as_lost(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) -> Vec<AllocationStop> {
     let is_gone = |candidate: &Allocation| {
-        let node = (cx.node)(candidate.node_id);
+        let node = (cx.node_by_id)(candidate.node_id);
         is_node_gone(node.as_deref(), cx.disconnect_rules(candidate))
     };
     let mut stops = Vec::new();
@@ -170,7 +170,7 @@ impl AllocationsByClass {
             return &mut self.untainted;
         }
         let expired = rules.lost_after.is_some_and(|lost_after| is_expired(cx, allocation, lost_after));
-        let node = (cx.node)(allocation.node_id);
+        let node = (cx.node_by_id)(allocation.node_id);
         let node_status = node.as_ref().map(|node| node.status);
         if expired {
             return &mut self.lost;

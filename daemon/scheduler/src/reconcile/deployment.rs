@@ -8,10 +8,10 @@ use nomadd_model::{
 };
 
 use crate::reconcile::ReconcileContext;
-use crate::reconcile::classify::{self, is_replaced};
+use crate::reconcile::classify::{self, is_unknown_with_replacement};
 
 /// Status descriptions of deployments.
-pub mod text {
+pub mod status_description {
     /// The deployment is in progress.
     pub const RUNNING: &str = "Deployment is running";
     /// It continues once an operator promotes its canaries.
@@ -34,7 +34,7 @@ pub fn update_strategy(group: &TaskGroup) -> Option<&UpdateStrategy> {
 }
 
 /// Returns the deployment of the job's current version, and the cancellation of an outdated one.
-pub fn current<'a>(
+pub fn current_and_cancellation<'a>(
     job: Option<&Job>,
     latest: Option<&'a Deployment>,
 ) -> (Option<&'a Deployment>, Option<DeploymentStatusUpdate>) {
@@ -46,9 +46,9 @@ pub fn current<'a>(
             description: description.into(),
         })
     };
-    let Some(job) = job.filter(|job| !job.stop) else { return (None, cancel(text::STOPPED)) };
+    let Some(job) = job.filter(|job| !job.stop) else { return (None, cancel(status_description::STOPPED)) };
     if !deployment.belongs_to_job_version(job) {
-        return (None, cancel(text::NEWER));
+        return (None, cancel(status_description::NEWER));
     }
     // A successful deployment no longer limits anything.
     if deployment.status == DeploymentStatus::Successful { (None, None) } else { (Some(deployment), None) }
@@ -62,21 +62,21 @@ pub fn cancel_superseded<'a>(
     earlier.filter(|deployment| deployment.status.is_active()).map(|deployment| DeploymentStatusUpdate {
         deployment_id: deployment.id,
         status: DeploymentStatus::Cancelled,
-        description: text::SUPERSEDED.into(),
+        description: status_description::SUPERSEDED.into(),
     })
 }
 
 /// The status update for a successful deployment.
-pub fn success(id: DeploymentId) -> DeploymentStatusUpdate {
+pub fn success_update(id: DeploymentId) -> DeploymentStatusUpdate {
     DeploymentStatusUpdate {
         deployment_id: id,
         status: DeploymentStatus::Successful,
-        description: text::SUCCESSFUL.into(),
+        description: status_description::SUCCESSFUL.into(),
     }
 }
 
 /// A group's initial state in a new deployment.
-pub fn state_for(update: &UpdateStrategy, desired_total: i64, desired_canaries: i64) -> DeploymentState {
+pub fn initial_group_state(update: &UpdateStrategy, desired_total: i64, desired_canaries: i64) -> DeploymentState {
     DeploymentState {
         auto_promote: update.auto_promote,
         auto_revert: update.auto_revert,
@@ -91,11 +91,11 @@ pub fn state_for(update: &UpdateStrategy, desired_total: i64, desired_canaries: 
 pub fn running_description(deployment: &Deployment) -> &'static str {
     let canary_groups = || deployment.task_groups.values().filter(|state| state.desired_canaries > 0);
     if canary_groups().all(|state| state.promoted) {
-        text::RUNNING
+        status_description::RUNNING
     } else if canary_groups().all(|state| state.auto_promote) {
-        text::AUTO_PROMOTION
+        status_description::AUTO_PROMOTION
     } else {
-        text::NEEDS_PROMOTION
+        status_description::NEEDS_PROMOTION
     }
 }
 
@@ -113,7 +113,7 @@ pub fn remaining_parallel_updates<'a>(
     max_parallel: usize,
 ) -> usize {
     let mut remaining = max_parallel;
-    for other in others.filter(|other| other.deployment_id == deployment.id && !is_replaced(other)) {
+    for other in others.filter(|other| other.deployment_id == deployment.id && !is_unknown_with_replacement(other)) {
         match other.deployment_status.as_ref().and_then(|status| status.healthy) {
             Some(false) => return 0,
             Some(true) => {}

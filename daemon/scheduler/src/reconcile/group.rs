@@ -2,7 +2,7 @@
 //!
 //! The steps run in Nomad's order, because the counts that `job plan` prints depend on it. The update budget is the
 //! number of allocations that `max_parallel` still allows to be replaced now. The baseline is the earlier job version
-//! that keeps the group at its count while canaries await promotion. `is_replaced` holds only for a disconnected
+//! that keeps the group at its count while canaries await promotion. `is_unknown_with_replacement` holds only for a disconnected
 //! (`unknown`) allocation that has a replacement; the two count as one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeStatus, Task, TaskGroup, Time};
 
-use crate::reconcile::canary::{self, Baseline, Roles, is_canary};
+use crate::reconcile::canary::{self, AllocationsByRole, BaselineVersion, is_canary};
 use crate::reconcile::classify::{
-    AllocationsByClass, awaits_successor, blocks_update, has_completed, has_successor, is_healthy, is_replaced,
-    is_serving, is_terminal, is_unreachable,
+    AllocationsByClass, awaits_successor, blocks_update, has_completed, has_successor, is_healthy, is_serving,
+    is_terminal, is_unknown_with_replacement, is_unreachable,
 };
 use crate::reconcile::deployment::{self, update_strategy};
-use crate::reconcile::names::{NameIndexes, allocation_index};
+use crate::reconcile::names::{NameIndexes, allocation_name_index};
 use crate::reconcile::reschedule;
 use crate::reconcile::{
-    AllocationChange, AllocationSet, FollowUp, FollowUpKind, GroupResult, PendingPlacement, ReconcileContext, Update,
-    reason, reconnect,
+    AllocationChange, AllocationSet, FollowUp, FollowUpKind, GroupResult, PendingPlacement, ReconcileContext,
+    UpdateKind, reason, reconnect,
 };
 
 /// Reconciles the allocations of one group. `group` is `None` if the job no longer has it or is stopped. `decide_update`
@@ -29,7 +29,7 @@ pub fn reconcile(
     cx: &ReconcileContext<'_>,
     group: Option<&TaskGroup>,
     allocations: Vec<Arc<Allocation>>,
-    decide_update: &mut dyn FnMut(&Allocation) -> Update,
+    decide_update: &mut dyn FnMut(&Allocation) -> UpdateKind,
     new_id: &mut dyn FnMut() -> EvaluationId,
 ) -> GroupResult {
     let mut result = GroupResult::default();
@@ -61,7 +61,7 @@ struct Reconciler<'a, 'b> {
     cx: &'b ReconcileContext<'a>,
     group: &'b TaskGroup,
     result: &'b mut GroupResult,
-    decide_update: &'b mut dyn FnMut(&Allocation) -> Update,
+    decide_update: &'b mut dyn FnMut(&Allocation) -> UpdateKind,
     new_id: &'b mut dyn FnMut() -> EvaluationId,
 }
 
@@ -86,7 +86,11 @@ impl Partition {
     /// The name indexes in use. A disconnected allocation that was replaced has released its index, even if the
     /// replacement is gone.
     fn name_indexes(&self) -> NameIndexes {
-        let named = self.untainted.values().chain(self.lost.values()).filter(|allocation| !is_replaced(allocation));
+        let named = self
+            .untainted
+            .values()
+            .chain(self.lost.values())
+            .filter(|allocation| !is_unknown_with_replacement(allocation));
         NameIndexes::new(named.chain(self.migrate.values()).chain(self.rescheduled.now.values()))
     }
 }
@@ -97,15 +101,15 @@ impl Reconciler<'_, '_> {
     }
 
     fn run(&mut self, allocations: Vec<Arc<Allocation>>) {
-        let has_current_version = allocations.iter().any(|allocation| self.cx.is_current(allocation));
-        let (old, allocations): (Vec<_>, Vec<_>) = allocations.into_iter().partition(|allocation| {
+        let has_current_version = allocations.iter().any(|allocation| self.cx.runs_current_version(allocation));
+        let (finished_old_batch, allocations): (Vec<_>, Vec<_>) = allocations.into_iter().partition(|allocation| {
             // A batch allocation that finished under an older version does not count for this one.
-            self.cx.batch && !self.cx.is_current(allocation) && is_terminal(allocation)
+            self.cx.is_batch_job && !self.cx.runs_current_version(allocation) && is_terminal(allocation)
         });
-        self.result.desired_updates.ignore += old.len() as u64;
-        let Roles { canaries, abandoned, regular } = Roles::new(self.cx, allocations);
+        self.result.desired_updates.ignore += finished_old_batch.len() as u64;
+        let AllocationsByRole { canaries, abandoned, regular } = AllocationsByRole::new(self.cx, allocations);
         self.stop_abandoned(abandoned);
-        let baseline = Baseline::from_allocations(self.cx, &regular);
+        let baseline = BaselineVersion::from_allocations(self.cx, &regular);
         let mut predecessors = self.unreplaced_by_index(&regular);
 
         let mut partitioned = self.partition_allocations(regular);
@@ -133,7 +137,8 @@ impl Reconciler<'_, '_> {
         }
         let (place_count, update_count) = (placements.len(), destructive.len() + self.result.in_place.len());
         // The deployment does not wait for a disconnected allocation that has a replacement.
-        let replaced_in_place = self.result.in_place.iter().filter(|allocation| is_replaced(allocation)).count();
+        let in_place_with_replacement =
+            self.result.in_place.iter().filter(|allocation| is_unknown_with_replacement(allocation)).count();
         let remaining = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
         self.result.desired_updates.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired_updates.reschedule_later = rescheduled.later.len() as u64;
@@ -142,14 +147,14 @@ impl Reconciler<'_, '_> {
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
         update_order.sort_by_cached_key(|allocation| {
-            (is_serving(allocation), is_unreachable(self.cx, allocation), allocation_index(allocation))
+            (is_serving(allocation), is_unreachable(self.cx, allocation), allocation_name_index(allocation))
         });
         let update_now = if can_progress { update_budget.min(update_order.len()) } else { 0 };
         self.result.desired_updates.ignore += (update_order.len() - update_now) as u64;
         self.result.desired_updates.destructive_update += update_now as u64;
         for allocation in update_order.into_iter().take(update_now) {
             self.result.destructive.push(PendingPlacement {
-                index: allocation_index(&allocation),
+                index: allocation_name_index(&allocation),
                 previous: Some(allocation),
                 reschedule: false,
                 stops_previous: Some(reason::UPDATING),
@@ -163,7 +168,7 @@ impl Reconciler<'_, '_> {
         }
         self.add_to_deployment(
             has_current_version,
-            place_count + update_count - replaced_in_place,
+            place_count + update_count - in_place_with_replacement,
             update_count > 0,
             desired_canaries,
         );
@@ -232,7 +237,9 @@ impl Reconciler<'_, '_> {
     fn is_deployed(&self, untainted: &AllocationSet) -> bool {
         let Some(current) = self.cx.deployment else { return true };
         let is_pending = |allocation: &Arc<Allocation>| {
-            allocation.deployment_id == current.id && !is_replaced(allocation) && !is_healthy(allocation)
+            allocation.deployment_id == current.id
+                && !is_unknown_with_replacement(allocation)
+                && !is_healthy(allocation)
         };
         deployment::is_healthy(current, &self.group.name) && !untainted.values().any(is_pending)
     }
@@ -250,7 +257,7 @@ impl Reconciler<'_, '_> {
     /// (`stop_on_client_after`). It includes a margin, because follow-ups count as due slightly early.
     fn client_stop_time(&self, allocation: &Allocation) -> Option<Time> {
         // The client follows the version that the allocation runs, not the current one.
-        let running_job = (self.cx.job_of)(allocation)?;
+        let running_job = (self.cx.job_for_allocation)(allocation)?;
         let group = running_job.group(&allocation.task_group)?;
         let stop_after = group.disconnect_rules().stop_after?;
         let stop_start = self.cx.now.plus(stop_after).plus(group.shutdown_delay.unwrap_or_default());
@@ -264,7 +271,7 @@ impl Reconciler<'_, '_> {
             let tasks = group.tasks.iter().filter(|task| phase_of(task) == phase);
             tasks.map(|task| phase_end.plus(task.shutdown_delay).plus(task.kill_timeout)).max().unwrap_or(phase_end)
         });
-        Some(phase_end.plus(reschedule::IMMEDIATE_WINDOW))
+        Some(phase_end.plus(reschedule::IMMEDIATE_RESCHEDULE_WINDOW))
     }
 
     /// The allocations that stopped without a replacement, by name index.
@@ -273,7 +280,7 @@ impl Reconciler<'_, '_> {
             |allocation: &&Arc<Allocation>| self.cx.job.is_some_and(|job| awaits_successor(job, allocation));
         let mut unreplaced: Vec<_> = allocations.iter().filter(is_unreplaced).collect();
         unreplaced.sort_by_key(|allocation| allocation.create_index);
-        unreplaced.into_iter().map(|allocation| (allocation_index(allocation), allocation.clone())).collect()
+        unreplaced.into_iter().map(|allocation| (allocation_name_index(allocation), allocation.clone())).collect()
     }
 
     /// Moves failed allocations into `rescheduled`, as due now or later, and returns the rest.
@@ -324,13 +331,13 @@ impl Reconciler<'_, '_> {
         allocation.client_status == ClientStatus::Unknown
             && allocation.desired_status == DesiredStatus::Run
             && allocation.next_allocation.is_none()
-            && (self.cx.node)(allocation.node_id).is_some_and(|node| node.status == NodeStatus::Disconnected)
+            && (self.cx.node_by_id)(allocation.node_id).is_some_and(|node| node.status == NodeStatus::Disconnected)
     }
 
     fn disposition(&self, allocation: &Allocation) -> Disposition {
         let last_reschedule_failed =
             allocation.reschedule_tracker.as_ref().is_some_and(|tracker| tracker.last_reschedule == "no placement");
-        if self.cx.batch {
+        if self.cx.is_batch_job {
             return match (allocation.desired_status, allocation.client_status) {
                 (DesiredStatus::Stop | DesiredStatus::Evict, _) if has_completed(allocation) => Disposition::Counted,
                 (DesiredStatus::Stop, _) if last_reschedule_failed => Disposition::RescheduleCandidate,
@@ -370,12 +377,15 @@ impl Reconciler<'_, '_> {
         if !reschedule::is_candidate(allocation) {
             return None;
         }
-        let running_job = (self.cx.job_of)(allocation);
+        let running_job = (self.cx.job_for_allocation)(allocation);
         let policy = reschedule::policy(running_job.as_deref(), allocation);
         // Clamp the failure time to now: the client's clock may be ahead, or this clock may have been set back.
         let failed_at = reschedule::failed_at(allocation).min(now);
         let due_at = reschedule::next_reschedule_time(policy, allocation, failed_at)?;
-        Some((self.cx.is_followup_for(allocation) || due_at <= now.plus(reschedule::IMMEDIATE_WINDOW), due_at))
+        Some((
+            self.cx.is_followup_for(allocation) || due_at <= now.plus(reschedule::IMMEDIATE_RESCHEDULE_WINDOW),
+            due_at,
+        ))
     }
 
     /// Marks allocations as unknown, and schedules a follow-up for when they expire.
@@ -387,7 +397,7 @@ impl Reconciler<'_, '_> {
     ) {
         self.result.desired_updates.disconnect += disconnecting.len() as u64;
         for allocation in disconnecting.values() {
-            let followup = match self.cx.disconnect_rules(allocation).lost_after {
+            let followup_eval_id = match self.cx.disconnect_rules(allocation).lost_after {
                 Some(lost_after) => self.schedule_follow_up(self.cx.now.plus(lost_after), FollowUpKind::Disconnect),
                 None => EvaluationId::NONE,
             };
@@ -396,7 +406,7 @@ impl Reconciler<'_, '_> {
                 stop: false,
                 description: reason::UNKNOWN,
                 client_status: Some(ClientStatus::Unknown),
-                followup,
+                followup_eval_id,
             });
         }
         let remaining = self.partition_failed(disconnecting, true, rescheduled);
@@ -408,7 +418,7 @@ impl Reconciler<'_, '_> {
         let existing = self.result.follow_ups.iter().find(|follow_up| {
             follow_up.kind == kind
                 && due_at >= follow_up.due_at
-                && due_at.since(follow_up.due_at) < reschedule::BATCH_WINDOW
+                && due_at.since(follow_up.due_at) < reschedule::FOLLOW_UP_MERGE_WINDOW
         });
         if let Some(follow_up) = existing {
             return follow_up.id;
@@ -422,13 +432,13 @@ impl Reconciler<'_, '_> {
         let mut later = later.to_vec();
         later.sort_by_key(|(due_at, allocation)| (*due_at, allocation.id));
         for (due_at, allocation) in later {
-            let followup = self.schedule_follow_up(due_at, FollowUpKind::Reschedule);
+            let followup_eval_id = self.schedule_follow_up(due_at, FollowUpKind::Reschedule);
             self.result.changes.push(AllocationChange {
                 allocation,
                 stop: false,
                 description: "",
                 client_status: None,
-                followup,
+                followup_eval_id,
             });
         }
     }
@@ -437,7 +447,7 @@ impl Reconciler<'_, '_> {
     fn stop_lost(&mut self, lost: &AllocationSet) -> bool {
         // The group waits for the last of them.
         let stopped_at = lost.values().filter_map(|allocation| self.client_stop_time(allocation)).max();
-        let followup =
+        let followup_eval_id =
             stopped_at.map_or(EvaluationId::NONE, |due_at| self.schedule_follow_up(due_at, FollowUpKind::ClientStop));
         for allocation in lost.values() {
             self.result.changes.push(AllocationChange {
@@ -445,7 +455,7 @@ impl Reconciler<'_, '_> {
                 stop: true,
                 description: reason::LOST,
                 client_status: Some(ClientStatus::Lost),
-                followup,
+                followup_eval_id,
             });
         }
         self.result.desired_updates.stop += lost.len() as u64;
@@ -462,8 +472,9 @@ impl Reconciler<'_, '_> {
         due: &mut AllocationSet,
         name_indexes: &mut NameIndexes,
     ) {
-        let counted =
-            untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
+        let counted = untainted.values().filter(|allocation| !is_unknown_with_replacement(allocation)).count()
+            + migrate.len()
+            + due.len();
         let mut surplus = counted.saturating_sub(self.desired_count());
         if self.desired_count() == 0 {
             surplus = untainted.len() + migrate.len() + due.len();
@@ -476,9 +487,10 @@ impl Reconciler<'_, '_> {
         };
         // First stop the replacement of a reconnected allocation. Otherwise its index would be duplicated and another
         // one missing.
-        let running = untainted.values().filter(|candidate| !is_terminal(candidate) && !is_replaced(candidate));
-        let running_indexes: BTreeSet<_> = running.map(|candidate| allocation_index(candidate)).collect();
-        let is_duplicate = |candidate: &Allocation| running_indexes.contains(&allocation_index(candidate));
+        let running =
+            untainted.values().filter(|candidate| !is_terminal(candidate) && !is_unknown_with_replacement(candidate));
+        let running_indexes: BTreeSet<_> = running.map(|candidate| allocation_name_index(candidate)).collect();
+        let is_duplicate = |candidate: &Allocation| running_indexes.contains(&allocation_name_index(candidate));
         for set in [&mut *due, &mut *migrate] {
             surplus -= self.stop_matching(set, name_indexes, surplus, is_duplicate);
         }
@@ -491,24 +503,24 @@ impl Reconciler<'_, '_> {
         surplus -= self.stop_matching(due, name_indexes, surplus, |_| true);
         let highest = NameIndexes::new(migrate.values()).take_highest(surplus);
         surplus -= self.stop_matching(migrate, name_indexes, surplus, |allocation| {
-            highest.contains(&allocation_index(allocation))
+            highest.contains(&allocation_name_index(allocation))
         });
         // Failed allocations that await rescheduling count too, and are dropped before any running one.
         let mut stoppable: AllocationSet = untainted
             .iter()
             .filter(|(_, candidate)| !is_terminal(candidate) || is_failed(candidate))
-            .filter(|(_, candidate)| self.desired_count() == 0 || !is_replaced(candidate))
+            .filter(|(_, candidate)| self.desired_count() == 0 || !is_unknown_with_replacement(candidate))
             .map(|(id, candidate)| (*id, candidate.clone()))
             .collect();
         let stoppable_ids: BTreeSet<_> = stoppable.keys().copied().collect();
         surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, is_failed);
         // Each index of a batch job is a distinct part of its work.
-        let is_batch = self.cx.batch;
+        let is_batch = self.cx.is_batch_job;
         let is_disconnected = |candidate: &Allocation| candidate.client_status == ClientStatus::Unknown && !is_batch;
         surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, is_disconnected);
         let highest = NameIndexes::new(untainted.values()).take_highest(surplus);
         surplus -= self.stop_matching(&mut stoppable, name_indexes, surplus, |allocation| {
-            highest.contains(&allocation_index(allocation))
+            highest.contains(&allocation_name_index(allocation))
         });
         // Names can be duplicated, in which case any allocation is stopped.
         self.stop_matching(&mut stoppable, name_indexes, surplus, |_| true);
@@ -530,10 +542,10 @@ impl Reconciler<'_, '_> {
         let should_stop = |allocation: &Allocation| {
             let has_finished =
                 allocation.client_status.is_terminal() && allocation.client_status != ClientStatus::Failed;
-            highest.contains(&allocation_index(allocation))
+            highest.contains(&allocation_name_index(allocation))
                 && !has_finished
                 && !allocation.desired_status.is_terminal()
-                && !is_replaced(allocation)
+                && !is_unknown_with_replacement(allocation)
         };
         let mut remaining = limit;
         for set in [due, migrate, untainted] {
@@ -550,11 +562,11 @@ impl Reconciler<'_, '_> {
         predicate: impl Fn(&Allocation) -> bool,
     ) -> usize {
         let mut selected: Vec<_> = set.values().filter(|allocation| predicate(allocation)).cloned().collect();
-        selected.sort_by_key(|allocation| std::cmp::Reverse(allocation_index(allocation)));
+        selected.sort_by_key(|allocation| std::cmp::Reverse(allocation_name_index(allocation)));
         selected.truncate(limit);
         for allocation in &selected {
             set.remove(&allocation.id);
-            name_indexes.free(allocation_index(allocation));
+            name_indexes.free(allocation_name_index(allocation));
             self.result.stop(allocation, reason::NOT_NEEDED, None);
         }
         self.result.desired_updates.stop += selected.len() as u64;
@@ -566,14 +578,16 @@ impl Reconciler<'_, '_> {
         let mut destructive = AllocationSet::new();
         for (id, allocation) in untainted {
             match (self.decide_update)(allocation) {
-                Update::Ignore => self.result.desired_updates.ignore += 1,
-                Update::InPlace => {
+                UpdateKind::Ignore => self.result.desired_updates.ignore += 1,
+                UpdateKind::InPlace => {
                     self.result.desired_updates.in_place_update += 1;
                     self.result.in_place.push(allocation.clone());
                 }
                 // Its replacement is updated instead. This one is stopped if it reconnects.
-                Update::Destructive if is_replaced(allocation) => self.result.desired_updates.ignore += 1,
-                Update::Destructive => {
+                UpdateKind::Destructive if is_unknown_with_replacement(allocation) => {
+                    self.result.desired_updates.ignore += 1
+                }
+                UpdateKind::Destructive => {
                     destructive.insert(*id, allocation.clone());
                 }
             }
@@ -642,22 +656,25 @@ impl Reconciler<'_, '_> {
         let mut placements: Vec<PendingPlacement> = sorted_by_index(due)
             .into_iter()
             .map(|allocation| PendingPlacement {
-                index: allocation_index(&allocation),
+                index: allocation_name_index(&allocation),
                 reschedule: true,
                 stops_previous: (!needs_no_stop(&allocation)).then_some(reason::RESCHEDULED),
                 canary: is_canary(&allocation),
                 previous: Some(allocation),
             })
             .collect();
-        let mut existing =
-            untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
-        for allocation in sorted_by_index(lost).into_iter().filter(|allocation| !is_replaced(allocation)) {
+        let mut existing = untainted.values().filter(|allocation| !is_unknown_with_replacement(allocation)).count()
+            + migrate.len()
+            + due.len();
+        for allocation in
+            sorted_by_index(lost).into_iter().filter(|allocation| !is_unknown_with_replacement(allocation))
+        {
             if existing >= count {
                 break;
             }
             existing += 1;
             placements.push(PendingPlacement {
-                index: allocation_index(&allocation),
+                index: allocation_name_index(&allocation),
                 reschedule: false,
                 stops_previous: None,
                 canary: is_canary(&allocation),
@@ -718,7 +735,7 @@ impl Reconciler<'_, '_> {
                 continue;
             }
             self.result.place.push(PendingPlacement {
-                index: allocation_index(&allocation),
+                index: allocation_name_index(&allocation),
                 reschedule: false,
                 stops_previous: None,
                 canary: is_canary(&allocation),
@@ -729,12 +746,12 @@ impl Reconciler<'_, '_> {
 
     /// Adds the group to a new deployment, if this version needs one.
     fn add_to_deployment(&mut self, has_current_version: bool, total: usize, has_updates: bool, canaries: usize) {
-        if self.cx.batch || has_current_version && !has_updates || total == 0 {
+        if self.cx.is_batch_job || has_current_version && !has_updates || total == 0 {
             return;
         }
         let Some(update) = update_strategy(self.group) else { return };
         if !self.cx.version_had_deployment(&self.group.name) {
-            self.result.deployment = Some(deployment::state_for(update, total as i64, canaries as i64));
+            self.result.deployment = Some(deployment::initial_group_state(update, total as i64, canaries as i64));
         }
     }
 }
@@ -756,6 +773,6 @@ fn needs_no_stop(allocation: &Allocation) -> bool {
 
 fn sorted_by_index(set: &AllocationSet) -> Vec<Arc<Allocation>> {
     let mut sorted: Vec<_> = set.values().cloned().collect();
-    sorted.sort_by_key(|allocation| (allocation_index(allocation), allocation.id));
+    sorted.sort_by_key(|allocation| (allocation_name_index(allocation), allocation.id));
     sorted
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nomadd_model::Allocation;
-pub use nomadd_state::allocation_index;
+pub use nomadd_state::allocation_name_index;
 
 /// The name indexes in use.
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub struct NameIndexes(BTreeSet<u64>);
 impl NameIndexes {
     /// Collects the indexes of some allocations.
     pub fn new<'a>(allocations: impl IntoIterator<Item = &'a Arc<Allocation>>) -> Self {
-        Self(allocations.into_iter().map(|allocation| allocation_index(allocation)).collect())
+        Self(allocations.into_iter().map(|allocation| allocation_name_index(allocation)).collect())
     }
 
     /// Frees and returns the highest indexes in use.
@@ -56,6 +56,6 @@ mod tests {
         assert_eq!(names.take_highest(2), BTreeSet::from([5, 3]));
         assert_eq!(names.take_next(3, 4), [3, 0, 1], "indexes are reused when none is free");
         let allocation = Allocation { name: "a.b[17]".into(), ..Allocation::default() };
-        assert_eq!(allocation_index(&allocation), 17);
+        assert_eq!(allocation_name_index(&allocation), 17);
     }
 }

@@ -23,7 +23,7 @@ pub fn keep_unknown_until_node_ready(cx: &ReconcileContext<'_>, allocations: &mu
 
 /// Whether an unknown allocation's node is still disconnected, without the allocation being lost.
 fn is_still_disconnected(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
-    let Some(node) = (cx.node)(allocation.node_id) else { return false };
+    let Some(node) = (cx.node_by_id)(allocation.node_id) else { return false };
     let rules = cx.disconnect_rules(allocation);
     if rules.replace {
         return node.status == NodeStatus::Disconnected && rules.lost_after.is_some();
@@ -53,7 +53,7 @@ pub fn reconcile(
         }
         // If a replacement has completed the batch work, keeping the original would displace another part of that work.
         let is_redundant =
-            cx.batch && untainted.values().any(|other| other.name == original.name && has_completed(other));
+            cx.is_batch_job && untainted.values().any(|other| other.name == original.name && has_completed(other));
         let transition = &original.desired_transition;
         let must_stop = is_redundant
             || is_outdated(cx, &original)
@@ -70,10 +70,10 @@ pub fn reconcile(
             .filter(|other| !is_terminal(other))
             .cloned()
             .collect();
-        let job = (cx.job_of)(&original);
+        let job = (cx.job_for_allocation)(&original);
         let original_loses = replacements.iter().any(|replacement| {
-            let update_started = !cx.is_current(&original)
-                && cx.is_current(replacement)
+            let update_started = !cx.runs_current_version(&original)
+                && cx.runs_current_version(replacement)
                 && replacement.client_status != ClientStatus::Unknown;
             update_started && is_next_to_update(cx, &original, untainted)
                 || replacement_wins(job.as_deref(), &original, replacement)
@@ -93,7 +93,7 @@ pub fn reconcile(
             stop: false,
             description: "",
             client_status: Some(ClientStatus::Running),
-            followup: nomadd_model::EvaluationId::NONE,
+            followup_eval_id: nomadd_model::EvaluationId::NONE,
         });
         untainted.insert(id, original);
     }
@@ -105,7 +105,7 @@ fn is_outdated(cx: &ReconcileContext<'_>, original: &Allocation) -> bool {
     let is_in_deployment = cx.deployment.is_some_and(|current| {
         current.job_create_index == original.job_create_index && current.task_groups.contains_key(&original.task_group)
     });
-    !cx.is_current(original) && !is_in_deployment
+    !cx.runs_current_version(original) && !is_in_deployment
 }
 
 /// Whether the update would replace this old-version allocation immediately. If so, its existing replacement is kept.
@@ -115,7 +115,7 @@ fn is_next_to_update(cx: &ReconcileContext<'_>, original: &Allocation, untainted
     let max_parallel = group.and_then(deployment::update_strategy).map_or(0, |update| update.max_parallel);
     let others: Vec<_> = untainted.values().filter(|other| other.name != original.name).collect();
     // The update replaces broken allocations first.
-    let broken = others.iter().filter(|other| !cx.is_current(other) && !is_serving(other)).count();
+    let broken = others.iter().filter(|other| !cx.runs_current_version(other) && !is_serving(other)).count();
     deployment::remaining_parallel_updates(current, others.into_iter(), usize::try_from(max_parallel).unwrap_or(0))
         > broken
 }

@@ -15,7 +15,12 @@ use crate::offer::{amount_on_node, usable_cores};
 use crate::rank::binpack::ResourceAmount;
 
 /// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
-pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
+pub(super) fn explain_capacity_also_missing(
+    fleet: &Fleet,
+    ask: &Ask<'_>,
+    nodes: &[&Node],
+    explanation: &mut Explanation,
+) {
     let Some(requested) = nodes.first().map(|node| amount_on_node(ask, node)) else { return };
     for ((dimension, requested, unit), most_free) in dimensions(requested).into_iter().zip(largest_free(fleet, nodes)) {
         if let Some((max_free, node)) = most_free.filter(|(max_free, _)| *max_free < requested) {

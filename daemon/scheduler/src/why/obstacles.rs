@@ -10,7 +10,7 @@ use crate::target::Target;
 use crate::{feasible, fleet};
 
 /// The prefix of the attributes that list a node's CNI plugins.
-const CNI_PLUGINS: &str = "plugins.cni.version.";
+const CNI_ATTRIBUTE_PREFIX: &str = "plugins.cni.version.";
 
 /// How many nodes a suggestion names.
 const MAX_NODES_NAMED: usize = 10;
@@ -19,7 +19,7 @@ const MAX_NODES_NAMED: usize = 10;
 pub(super) type Obstacle = (String, String);
 
 /// Checks that a node is ready and in the job's pool and datacenters.
-pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
+pub(super) fn check_readiness_and_location(job: &Job, node: &Node) -> Result<(), Obstacle> {
     let no_help = String::new;
     if node.status != NodeStatus::Ready {
         return Err((format!("are {}", node.status), no_help()));
@@ -48,7 +48,7 @@ pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
 
 /// The distinct reasons that a ready node cannot run the group. Empty if it can.
 pub(super) fn collect(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
-    let Err(first_failure) = feasible::check_all(ask, node) else { return Vec::new() };
+    let Err(first_failure) = feasible::check_class_and_node(ask, node) else { return Vec::new() };
     let exclusion_obstacle = |reason| (format!("are excluded: {reason}"), String::new());
     let mut obstacles: Vec<Obstacle> =
         ask.rules().filter(|rule| !rule.matches(node)).map(|rule| constraint_obstacle(rule, node)).collect();
@@ -69,7 +69,7 @@ pub(super) fn collect(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
 
 /// Whether this is an implied CNI constraint, which the job's author cannot change.
 fn is_cni_constraint(rule: &Rule) -> bool {
-    matches!(&rule.left, Target::Attribute(key) if key.starts_with(CNI_PLUGINS))
+    matches!(&rule.left, Target::Attribute(key) if key.starts_with(CNI_ATTRIBUTE_PREFIX))
 }
 
 fn constraint_obstacle(rule: &Rule, node: &Node) -> Obstacle {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use nomadd_model::{Allocation, Node};
-use nomadd_state::{State, allocation_index};
+use nomadd_state::{State, allocation_name_index};
 
 use super::format_command;
 use crate::ask::Ask;
@@ -38,7 +38,7 @@ impl<'a> UnplacedVolumes<'a> {
         for allocation in live.filter(|existing| existing.task_group == group.name) {
             // An allocation of an older version would be stopped for its replacement.
             match allocation.belongs_to_job_version(job) {
-                true => placed.insert(allocation_index(allocation)),
+                true => placed.insert(allocation_name_index(allocation)),
                 false => planned.stopped.insert(allocation.id),
             };
         }
@@ -79,8 +79,8 @@ fn describe_obstacle(state: &State, namespace: &str, node: &Node, obstacle: Volu
             ),
         ),
         VolumeObstacle::CsiUnusable { id, reason } => General(reason, status_suggestion(&id)),
-        VolumeObstacle::Claimed { id, holder, .. } => {
-            General(holder, format!("stop the job that holds it; {}", status_suggestion(&id)))
+        VolumeObstacle::Claimed { id, claim_description, .. } => {
+            General(claim_description, format!("stop the job that holds it; {}", status_suggestion(&id)))
         }
         VolumeObstacle::NoController { plugin, .. } => {
             General(no_controller_reason(&plugin), plugin_status_suggestion(&plugin))
@@ -151,7 +151,7 @@ pub(super) fn pending_reasons(state: &State, allocation: &Allocation) -> Vec<(St
     let Some((group, node)) = group.zip(state.node(allocation.node_id)) else { return Vec::new() };
     let mut reasons = Vec::new();
     for request in group.volumes.values().filter(|request| request.is_csi()) {
-        let id = request.source_for(allocation_index(allocation));
+        let id = request.source_for(allocation_name_index(allocation));
         let stored = state.csi_volume(&allocation.namespace, &id);
         if let Some(stored) = stored.filter(|stored| stored.claim(allocation.id).is_none())
             && let Ok(modes) = stored.resolve_modes(&request.access_mode, &request.attachment_mode, request.read_only)

@@ -55,7 +55,7 @@ fn describe_live(fixture: &Fixture) -> String {
     let describe = |alloc: &Arc<Allocation>| {
         format!(
             "{}v{}{}",
-            nomadd_state::allocation_index(alloc),
+            nomadd_state::allocation_name_index(alloc),
             alloc.job_version,
             if is_canary(alloc) { "*" } else { "" }
         )
@@ -74,8 +74,8 @@ fn canaries_run_alongside_the_old_version_until_promoted() {
     assert_eq!(promote(&mut fixture).refused().unwrap().to_string(), "Task group \"g\" has 1/2 healthy allocations");
     run_until_stable(&mut fixture);
     assert_eq!(describe_live(&fixture), "0v0 0v1* 1v0 1v1* 2v0 3v0");
-    let why = nomadd_scheduler::why(&fixture.state, fixture.state.job("default", "web").unwrap());
-    assert!(why[0].suggestions[0].contains("deployment promote"), "{why:?}");
+    let explanations = nomadd_scheduler::why(&fixture.state, fixture.state.job("default", "web").unwrap());
+    assert!(explanations[0].suggestions[0].contains("deployment promote"), "{explanations:?}");
 
     assert_eq!(promote(&mut fixture).refused(), None);
     fixture.evaluate("web");
@@ -254,7 +254,7 @@ proptest! {
         promote(&mut fixture);
         run_until_stable(&mut fixture);
         let last = fixture.state.job("default", "web").unwrap().version;
-        let mut names = fixture.live_names("web");
+        let mut names = fixture.live_allocation_names("web");
         names.dedup();
         let current = fixture.live_allocations("web").iter().filter(|alloc| alloc.job_version == last && !is_canary(alloc)).count();
         prop_assert_eq!([names.len(), current, fixture.live_allocations("web").len()], [count as usize; 3], "{}", describe_live(&fixture));

@@ -7,7 +7,7 @@ use nomadd_model::{
     ClientStatus, Dependency, DependencyState, Evaluation, EvaluationStatus, Job, JobStatus, JobType, PeriodicConfig,
     TaskGroup,
 };
-use nomadd_state::{Command, JobDelete, JobDeletion, JobRegister, NamespacedKey, snapshot};
+use nomadd_state::{Command, JobDelete, JobRegister, JobToDelete, NamespacedKey, snapshot};
 
 use crate::fixture::{Fixture, job, modified, with_version_marker};
 
@@ -63,7 +63,7 @@ fn process_unblocked(fixture: &mut Fixture) -> usize {
     }
 }
 
-fn set_first_status(fixture: &mut Fixture, job: &str, status: ClientStatus) {
+fn set_first_allocation_status(fixture: &mut Fixture, job: &str, status: ClientStatus) {
     fixture.set_client_status(fixture.live_allocations(job)[0].id, status);
 }
 
@@ -90,7 +90,7 @@ fn job_is_unblocked_exactly_when_its_condition_is_met() {
     assert_eq!(why[0].reasons, ["it waits for job \"db\" to be healthy: the job is not registered"]);
 
     fixture.register_and_evaluate(with_version_marker(job("db", 2), "a"));
-    set_first_status(&mut fixture, "db", ClientStatus::Running);
+    set_first_allocation_status(&mut fixture, "db", ClientStatus::Running);
     assert_eq!(process_unblocked(&mut fixture), 0);
     fixture.mark_all_running("db");
     assert_eq!(
@@ -145,8 +145,8 @@ fn pipeline_runs_steps_in_order_and_is_not_dead_between_them() {
     let mut fixture = cluster();
     fixture.register_and_evaluate(pipeline(&["a", "b", "c"]));
     for step in ["a", "b", "c"] {
-        assert_eq!(fixture.live_names("etl"), [format!("etl.{step}[0]")]);
-        set_first_status(&mut fixture, "etl", ClientStatus::Complete);
+        assert_eq!(fixture.live_allocation_names("etl"), [format!("etl.{step}[0]")]);
+        set_first_allocation_status(&mut fixture, "etl", ClientStatus::Complete);
         assert_eq!(job_status(&fixture, "etl") == JobStatus::Dead, step == "c");
         process_unblocked(&mut fixture);
     }
@@ -160,7 +160,7 @@ fn a_permanent_failure_fails_later_steps_and_batch_jobs_while_services_keep_wait
     fixture.register_and_evaluate(depending_on(batch_job("report"), "etl", Complete));
     fixture.register_and_evaluate(depending_on(batch_job("mail"), "report", Complete));
     fixture.register_and_evaluate(depending_on(job("web", 1), "etl", Complete));
-    set_first_status(&mut fixture, "etl", ClientStatus::Failed);
+    set_first_allocation_status(&mut fixture, "etl", ClientStatus::Failed);
     process_unblocked(&mut fixture);
     assert_eq!(dependency_states(&fixture, "etl"), [DependencyState::Failed; 2]);
     assert_eq!(["etl", "report", "mail"].map(|job| job_status(&fixture, job)), [JobStatus::Dead; 3]);
@@ -170,7 +170,7 @@ fn a_permanent_failure_fails_later_steps_and_batch_jobs_while_services_keep_wait
     assert!(summary.summary.values().all(|group| (group.failed, group.queued) == (1, 0)), "{summary:?}");
 
     fixture.register_and_evaluate(pipeline(&["fixed"]));
-    set_first_status(&mut fixture, "etl", ClientStatus::Complete);
+    set_first_allocation_status(&mut fixture, "etl", ClientStatus::Complete);
     process_unblocked(&mut fixture);
     assert_eq!(fixture.live_allocations("web").len(), 1);
 }
@@ -180,16 +180,16 @@ fn a_step_that_will_be_rescheduled_has_not_failed() {
     let mut fixture = cluster();
     let policy = job("any", 1).task_groups.remove(0).reschedule_policy;
     fixture.register_and_evaluate(modified(pipeline(&["a", "b"]), |job| job.task_groups[0].reschedule_policy = policy));
-    set_first_status(&mut fixture, "etl", ClientStatus::Failed);
+    set_first_allocation_status(&mut fixture, "etl", ClientStatus::Failed);
     assert_eq!(
         (process_unblocked(&mut fixture), dependency_states(&fixture, "etl")),
         (0, vec![DependencyState::Waiting])
     );
     fixture.advance_clock(60);
     fixture.evaluate("etl");
-    set_first_status(&mut fixture, "etl", ClientStatus::Complete);
+    set_first_allocation_status(&mut fixture, "etl", ClientStatus::Complete);
     process_unblocked(&mut fixture);
-    assert_eq!(fixture.live_names("etl"), ["etl.b[0]"]);
+    assert_eq!(fixture.live_allocation_names("etl"), ["etl.b[0]"]);
 }
 
 #[test]
@@ -213,10 +213,10 @@ fn completed_job_is_not_garbage_collected_while_another_depends_on_it() {
     let mut fixture = cluster();
     fixture.register_and_evaluate(batch_job("migrate"));
     fixture.register_and_evaluate(depending_on(job("web", 1), "migrate", Complete));
-    set_first_status(&mut fixture, "migrate", ClientStatus::Complete);
+    set_first_allocation_status(&mut fixture, "migrate", ClientStatus::Complete);
     process_unblocked(&mut fixture);
     let key = NamespacedKey { namespace: "default".into(), id: "migrate".into() };
-    let collect = Command::JobDelete(JobDelete { jobs: vec![JobDeletion { key, modify_index: 0 }] });
+    let collect = Command::JobDelete(JobDelete { jobs: vec![JobToDelete { key, modify_index: 0 }] });
     fixture.apply(collect.clone());
     assert_eq!(dependency_states(&fixture, "web"), [DependencyState::Met]);
     fixture.purge("web");
@@ -230,6 +230,6 @@ fn a_periodic_job_is_never_placed_itself() {
         let mut fixture = cluster();
         let outcome =
             fixture.register_and_evaluate(Job { kind, periodic: Some(PeriodicConfig::default()), ..batch_job("cron") });
-        assert!(outcome.plan.is_none() && outcome.created.is_empty(), "{outcome:?}");
+        assert!(outcome.plan.is_none() && outcome.created_evaluations.is_empty(), "{outcome:?}");
     }
 }

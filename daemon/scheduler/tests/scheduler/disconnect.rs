@@ -17,7 +17,7 @@ fn disconnected_allocation_is_replaced_and_reconnect_stops_the_replacement() {
     let original = fixture.live_allocations("web")[0].clone();
     fixture.set_node_status(original.node_id, NodeStatus::Disconnected);
     let outcome = fixture.evaluate("web");
-    assert_eq!(outcome.created[0].triggered_by, Trigger::MaxDisconnectTimeout);
+    assert_eq!(outcome.created_evaluations[0].triggered_by, Trigger::MaxDisconnectTimeout);
     assert_eq!(fixture.state.allocation(original.id).unwrap().client_status, ClientStatus::Unknown);
     assert_eq!(fixture.live_allocations("web").len(), 2, "the unknown one and its replacement");
     assert!(fixture.evaluate("web").plan.is_none());
@@ -79,13 +79,13 @@ fn a_replaced_disconnected_allocation_releases_its_index() {
     fixture.set_node_status(disconnected.node_id, NodeStatus::Disconnected);
     fixture.evaluate("web");
     fixture.register_and_evaluate(web(1));
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]"], "its replacement is stopped");
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]"], "its replacement is stopped");
     fixture.register_and_evaluate(web(2));
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]", "web.g[1]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]", "web.g[1]"]);
     // It is lost while another one is missing.
     fixture.set_node_status(disconnected.node_id, NodeStatus::Down);
     fixture.register_and_evaluate(web(3));
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]", "web.g[2]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]", "web.g[2]"]);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn an_allocation_that_fails_after_a_reconnect_is_rescheduled() {
         fixture.evaluate("web");
         fixture.set_client_status(original.id, ClientStatus::Failed);
         let outcome = fixture.evaluate("web");
-        let follow_up = &outcome.created[0];
+        let follow_up = &outcome.created_evaluations[0];
         let due = fixture.now.plus(Duration::from_secs(30));
         assert_eq!((follow_up.triggered_by, follow_up.wait_until), (Trigger::Reschedule, due), "replace: {replace}");
         fixture.advance_clock(30);
@@ -154,10 +154,10 @@ fn a_cancelled_shared_follow_up_is_replaced() {
     fixture.set_client_status(first, ClientStatus::Failed);
     fixture.advance_clock(4);
     fixture.set_client_status(second, ClientStatus::Failed);
-    let shared = fixture.evaluate("web").created[0].clone();
+    let shared = fixture.evaluate("web").created_evaluations[0].clone();
     assert_eq!(fixture.state.allocation(second).unwrap().followup_eval_id, shared.id);
     fixture.now = shared.wait_until;
-    let follow_up = fixture.evaluate("web").created;
+    let follow_up = fixture.evaluate("web").created_evaluations;
     assert_eq!(follow_up[0].wait_until, fixture.now.plus(Duration::from_secs(4)));
 }
 
@@ -190,7 +190,7 @@ fn an_unreplaced_allocation_that_failed_while_disconnected_is_rescheduled_with_i
     let outcome = fixture.evaluate("web");
     assert!(fixture.live_allocations("web").is_empty(), "the reschedule policy delays the replacement");
     fixture.advance_clock(30);
-    fixture.process(&outcome.created[0]);
+    fixture.process(&outcome.created_evaluations[0]);
     assert_eq!(fixture.live_allocations("web")[0].previous_allocation, original.id);
 }
 
@@ -494,7 +494,7 @@ fn the_replacement_of_a_reconnected_original_is_stopped_before_another_index() {
         fixture.advance_clock(30);
         fixture.evaluate("web");
         let live = fixture.live_allocations("web");
-        assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]"], "{migrates} {seconds} {per_alloc}");
+        assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]"], "{migrates} {seconds} {per_alloc}");
         assert_eq!((live[0].id, live[1].previous_allocation), (original.id, other.id));
     }
 }
@@ -535,7 +535,7 @@ fn a_lower_count_stops_disconnected_allocations_first_except_in_batch_jobs() {
         fixture.set_node_status(fixture.live_allocations("web")[0].node_id, NodeStatus::Disconnected);
         fixture.evaluate("web");
         fixture.register_and_evaluate(web(2));
-        assert_eq!(fixture.live_names("web"), remaining, "{kind}");
+        assert_eq!(fixture.live_allocation_names("web"), remaining, "{kind}");
         assert!(fixture.evaluate("web").plan.is_none(), "{kind}");
     }
 }
@@ -554,8 +554,8 @@ fn an_unknown_allocation_is_lost_after_its_timeout() {
     fixture.advance_clock(2);
     fixture.apply_outcome(&outcome);
     assert_eq!(fixture.live_allocations("web").len(), 1, "no replacement while it may reconnect");
-    fixture.now = outcome.created[0].wait_until;
-    fixture.process(&outcome.created[0]);
+    fixture.now = outcome.created_evaluations[0].wait_until;
+    fixture.process(&outcome.created_evaluations[0]);
     let live = fixture.live_allocations("web");
     assert_eq!((live.len(), live[0].previous_allocation), (1, original.id));
     assert_eq!(fixture.state.allocation(original.id).unwrap().client_status, ClientStatus::Lost);
@@ -576,7 +576,7 @@ fn replacement_waits_for_stop_on_client_after_of_the_running_version() {
     fixture.set_node_status(lost.node_id, NodeStatus::Down);
     let outcome = fixture.evaluate("db");
     assert!(fixture.live_allocations("db").is_empty(), "its client still runs it");
-    fixture.now = outcome.created[0].wait_until;
-    fixture.process(&outcome.created[0]);
+    fixture.now = outcome.created_evaluations[0].wait_until;
+    fixture.process(&outcome.created_evaluations[0]);
     assert_eq!(fixture.live_allocations("db")[0].previous_allocation, lost.id);
 }

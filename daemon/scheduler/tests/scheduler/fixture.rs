@@ -147,7 +147,7 @@ impl Fixture {
             assert_eq!(results[0].refresh_index, 0, "{:?} of {plan:#?}", results[0]);
         }
         let mut evaluations = vec![outcome.evaluation.clone()];
-        evaluations.extend(outcome.created.iter().cloned());
+        evaluations.extend(outcome.created_evaluations.iter().cloned());
         self.apply(Command::EvaluationUpsert(EvaluationUpsert { evaluations }));
     }
 
@@ -179,7 +179,7 @@ impl Fixture {
         live
     }
 
-    pub fn live_names(&self, job: &str) -> Vec<String> {
+    pub fn live_allocation_names(&self, job: &str) -> Vec<String> {
         self.live_allocations(job).iter().map(|allocation| allocation.name.to_string()).collect()
     }
 
@@ -347,14 +347,14 @@ pub fn with_version_marker(job: Job, value: &str) -> Job {
 }
 
 /// A `disconnect` block with `lost_after` of 10 minutes and the given `replace`.
-pub fn disconnect(replace: bool) -> Option<DisconnectStrategy> {
+pub fn disconnect_block(replace: bool) -> Option<DisconnectStrategy> {
     let lost_after = Some(Duration::from_secs(600));
     Some(DisconnectStrategy { lost_after, replace, ..DisconnectStrategy::default() })
 }
 
 /// The service `web` with `disconnect`.
 pub fn job_with_disconnect_block(count: i64, replace: bool) -> Job {
-    modified(job("web", count), |job| job.task_groups[0].disconnect = disconnect(replace))
+    modified(job("web", count), |job| job.task_groups[0].disconnect = disconnect_block(replace))
 }
 
 pub fn constraint(left: &str, operand: &str, right: &str) -> Constraint {

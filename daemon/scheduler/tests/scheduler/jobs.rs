@@ -13,11 +13,11 @@ fn new_job_is_placed_with_indexes_from_zero() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
     let outcome = fixture.register_and_evaluate(job("web", 3));
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]", "web.g[2]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]", "web.g[2]"]);
     assert_eq!(outcome.evaluation.status, EvaluationStatus::Complete);
     assert_eq!(outcome.evaluation.queued_allocations["g"], 0);
     assert_eq!(outcome.annotations.unwrap().desired_tg_updates["g"].place, 3);
-    assert!(outcome.created.is_empty());
+    assert!(outcome.created_evaluations.is_empty());
 }
 
 #[test]
@@ -36,11 +36,11 @@ fn scaling_down_stops_the_highest_indexes_and_scaling_up_fills_the_gaps() {
     fixture.add_nodes(3, |_, _| {});
     fixture.register_and_evaluate(job("web", 4));
     let outcome = fixture.register_and_evaluate(job("web", 2));
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]"]);
     let desired = &outcome.annotations.unwrap().desired_tg_updates["g"];
     assert_eq!((desired.stop, desired.in_place_update), (2, 2));
     fixture.register_and_evaluate(job("web", 3));
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]", "web.g[2]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]", "web.g[2]"]);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn purged_service_registered_as_a_system_job_runs_once_on_every_node() {
         fixture.register_and_evaluate(job("agent", 2));
         fixture.purge("agent");
         fixture.register_and_evaluate(modified(job("agent", 1), |job| job.kind = JobType::System));
-        assert_eq!(fixture.live_names("agent"), vec!["agent.g[0]"; nodes]);
+        assert_eq!(fixture.live_allocation_names("agent"), vec!["agent.g[0]"; nodes]);
         assert!(fixture.evaluate("agent").plan.is_none());
     }
 }
@@ -92,7 +92,7 @@ fn failed_placements_create_a_blocked_evaluation_with_exact_metrics() {
     assert_eq!((metric.nodes_available["dc1"], metric.coalesced_failures), (5, 1));
     assert_eq!(metric.resources_exhausted["t"].memory_mb, 100_000);
     assert_eq!(outcome.evaluation.queued_allocations["g"], 2);
-    let blocked = &outcome.created[0];
+    let blocked = &outcome.created_evaluations[0];
     assert_eq!(blocked.status, EvaluationStatus::Blocked);
     assert_eq!(&*blocked.status_description, "created to place remaining allocations");
     assert_eq!((blocked.triggered_by, blocked.previous_eval), (Trigger::QueuedAllocs, outcome.evaluation.id));
@@ -106,7 +106,7 @@ fn failed_placements_create_a_blocked_evaluation_with_exact_metrics() {
         (second_outcome.evaluation.id, second_outcome.evaluation.status),
         (blocked.id, EvaluationStatus::Blocked)
     );
-    assert!(second_outcome.created.is_empty());
+    assert!(second_outcome.created_evaluations.is_empty());
     fixture.add_nodes(2, |_, node| node.node_resources.memory.memory_mb = 200_000);
     second_outcome = fixture.process(blocked);
     assert_eq!(second_outcome.evaluation.status, EvaluationStatus::Complete);
@@ -118,7 +118,7 @@ fn stopped_job_has_no_queued_allocations() {
     for kind in [JobType::Batch, JobType::System] {
         let mut fixture = Fixture::new();
         fixture.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 100);
-        let blocked = fixture.register_and_evaluate(modified(job("sum", 1), |job| job.kind = kind)).created;
+        let blocked = fixture.register_and_evaluate(modified(job("sum", 1), |job| job.kind = kind)).created_evaluations;
         // Once unblocked, it fails to place again.
         fixture.process(&blocked[0]);
         let queued = |fixture: &Fixture| fixture.state.job_summary("default", "sum").unwrap().summary["g"].queued;
@@ -140,7 +140,7 @@ fn env_change_is_a_destructive_update() {
     }));
     assert_eq!(outcome.annotations.unwrap().desired_tg_updates["g"].destructive_update, 2);
     let after = fixture.live_allocations("web");
-    assert_eq!(fixture.live_names("web"), ["web.g[0]", "web.g[1]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.g[0]", "web.g[1]"]);
     for (old, new) in before.iter().zip(&after) {
         let old = fixture.state.allocation(*old).unwrap();
         assert_eq!((new.previous_allocation, old.next_allocation), (old.id, new.id));
@@ -183,7 +183,7 @@ fn scaling_down_keeps_the_lowest_indexes_with_per_alloc_volumes() {
     fixture.register_and_evaluate(db(2));
     fixture.advance_clock(30);
     fixture.evaluate("db");
-    assert_eq!(fixture.live_names("db"), ["db.g[0]", "db.g[1]"]);
+    assert_eq!(fixture.live_allocation_names("db"), ["db.g[0]", "db.g[1]"]);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn failed_allocation_is_rescheduled_on_another_node_after_its_delay() {
     fixture.set_client_status(old.id, ClientStatus::Failed);
     let evaluation = fixture.new_evaluation("web", Trigger::RetryFailedAlloc);
     let outcome = fixture.process(&evaluation);
-    let follow_up = &outcome.created[0];
+    let follow_up = &outcome.created_evaluations[0];
     assert_eq!(follow_up.triggered_by, Trigger::Reschedule);
     assert_eq!(&*follow_up.status_description, "created for delayed rescheduling");
     assert_eq!(follow_up.previous_eval, outcome.evaluation.id);
@@ -247,9 +247,9 @@ fn failure_time_in_the_future_does_not_extend_the_reschedule_delay() {
     fixture.advance_clock(5 * 3600);
     fixture.set_client_status(old, ClientStatus::Failed);
     fixture.advance_clock(-5 * 3600);
-    let follow_up = fixture.evaluate("web").created[0].clone();
+    let follow_up = fixture.evaluate("web").created_evaluations[0].clone();
     assert_eq!(follow_up.wait_until, fixture.now.plus(Duration::from_secs(30)));
-    assert!(fixture.evaluate("web").created.is_empty(), "no second follow-up is created");
+    assert!(fixture.evaluate("web").created_evaluations.is_empty(), "no second follow-up is created");
     fixture.advance_clock(30);
     fixture.process(&follow_up);
     assert_eq!(fixture.live_allocations("web")[0].previous_allocation, old);
@@ -330,7 +330,7 @@ fn lost_allocation_is_replaced_after_stop_on_client_after() {
         // The plan is applied slightly later, which is when the allocation is marked lost.
         fixture.advance_clock(1);
         fixture.apply_outcome(&outcome);
-        let follow_up = outcome.created[0].clone();
+        let follow_up = outcome.created_evaluations[0].clone();
         assert!(
             fixture.live_allocations("db").is_empty() && fixture.evaluate("db").plan.is_none(),
             "the client may still stop it"
@@ -364,7 +364,7 @@ fn replacement_of_a_lost_allocation_waits_for_every_shutdown_phase() {
     }));
     fixture.mark_all_running("db");
     fixture.set_node_status(fixture.live_allocations("db")[0].node_id, NodeStatus::Down);
-    let follow_up = fixture.evaluate("db").created[0].wait_until;
+    let follow_up = fixture.evaluate("db").created_evaluations[0].wait_until;
     assert_eq!(follow_up, fixture.now.plus(Duration::from_secs(60 + 1 + 10 + 23 + 5 + 1)));
 }
 
@@ -448,7 +448,7 @@ fn a_removed_group_is_stopped_and_a_new_one_placed() {
     let outcome = fixture.register_and_evaluate(modified(job("web", 1), |job| job.task_groups[0].name = "h".into()));
     let desired = outcome.annotations.unwrap().desired_tg_updates;
     assert_eq!((desired["g"].stop, desired["h"].place), (2, 1));
-    assert_eq!(fixture.live_names("web"), ["web.h[0]"]);
+    assert_eq!(fixture.live_allocation_names("web"), ["web.h[0]"]);
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn nodes_that_recover_after_the_deployment_finished_are_all_updated() {
     let deployment = fixture.state.latest_deployment("default", "proxy").unwrap();
     assert_eq!((deployment.status, versions(&fixture)), (DeploymentStatus::Successful, vec![0, 0, 1]));
     register_nodes(&mut fixture, &nodes[1..], true);
-    let blocked_id = fixture.evaluate("proxy").created[0].id;
+    let blocked_id = fixture.evaluate("proxy").created_evaluations[0].id;
     assert_eq!(versions(&fixture), [0, 1, 1]);
     // The replaced allocation's exit unblocks the evaluation.
     let unblocked = fixture.state.evaluation(blocked_id).unwrap().clone();

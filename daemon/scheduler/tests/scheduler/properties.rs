@@ -29,14 +29,14 @@ struct JobSpec {
     cpu: i64,
     memory: i64,
     constrained: bool,
-    distinct_variant: u8,
+    distinct_constraint_choice: u8,
     spread: bool,
     affinity: bool,
     static_port: bool,
     dynamic_ports: usize,
     max_parallel: i64,
     version: u8,
-    disconnect_variant: u8,
+    disconnect_block_choice: u8,
 }
 
 #[derive(Debug, Clone)]
@@ -66,21 +66,21 @@ fn job_spec() -> impl Strategy<Value = JobSpec> {
         (any::<bool>(), 0..4u8, any::<bool>(), any::<bool>()),
         (prop::bool::weighted(0.2), 0..3usize, 0..3i64, 0..3u8, 0..3u8),
     )
-        .prop_map(|((count, cpu, memory), (constrained, distinct_variant, spread, affinity), tail)| {
-            let (static_port, dynamic_ports, max_parallel, version, disconnect_variant) = tail;
+        .prop_map(|((count, cpu, memory), (constrained, distinct_constraint_choice, spread, affinity), tail)| {
+            let (static_port, dynamic_ports, max_parallel, version, disconnect_block_choice) = tail;
             JobSpec {
                 count,
                 cpu,
                 memory,
                 constrained,
-                distinct_variant,
+                distinct_constraint_choice,
                 spread,
                 affinity,
                 static_port,
                 dynamic_ports,
                 max_parallel,
                 version,
-                disconnect_variant,
+                disconnect_block_choice,
             }
         })
 }
@@ -125,17 +125,17 @@ fn build_job(id: u8, spec: &JobSpec) -> Job {
             ..NetworkResource::default()
         }];
     }
-    if spec.disconnect_variant > 0 {
+    if spec.disconnect_block_choice > 0 {
         group.disconnect = Some(DisconnectStrategy {
             lost_after: Some(Duration::from_secs(300)),
-            replace: spec.disconnect_variant > 1,
+            replace: spec.disconnect_block_choice > 1,
             ..DisconnectStrategy::default()
         });
     }
     if spec.constrained {
         built.constraints.push(constraint("${attr.kernel.name}", "=", "linux"));
     }
-    match spec.distinct_variant {
+    match spec.distinct_constraint_choice {
         1 => built.constraints.push(constraint("", "distinct_hosts", "")),
         2 => built.constraints.push(constraint("${meta.rack}", "distinct_property", "2")),
         _ => {}
@@ -175,7 +175,7 @@ fn check_constraints(fixture: &Fixture, job: &Job, outcome: &Outcome) {
     for placement in plan.placements.iter().flat_map(|batch| &batch.placements) {
         let node = fixture.state.node(placement.node_id).unwrap();
         assert!(is_ready(node) && feasible::is_in_pool_and_datacenters(job, node), "{node:?}");
-        assert_eq!(feasible::check_all(&ask, node), Ok(()));
+        assert_eq!(feasible::check_class_and_node(&ask, node), Ok(()));
     }
     let live = fixture.live_allocations(&job.id);
     let current: Vec<_> = live.iter().filter(|alloc| alloc.job_version == job.version).collect();
@@ -210,7 +210,10 @@ fn evaluate_and_check(fixture: &mut Fixture, id: &str, trigger: Trigger) {
     if let Some(job) = fixture.state.job("default", id).cloned() {
         check_constraints(fixture, &job, &outcome);
         let queued: i64 = outcome.evaluation.queued_allocations.values().sum();
-        assert_eq!(queued > 0, outcome.created.iter().any(|created| created.triggered_by == Trigger::QueuedAllocs));
+        assert_eq!(
+            queued > 0,
+            outcome.created_evaluations.iter().any(|created| created.triggered_by == Trigger::QueuedAllocs)
+        );
     }
     let second = fixture.new_evaluation(id, trigger);
     let second = fixture.dry_run(&second);

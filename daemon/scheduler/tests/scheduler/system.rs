@@ -9,7 +9,7 @@ use nomadd_model::{
 use nomadd_scheduler::Outcome;
 use nomadd_state::{Command, NodeRegister, SchedulerConfigurationSet};
 
-use crate::fixture::{Fixture, constraint, disconnect, job, static_port, update_strategy};
+use crate::fixture::{Fixture, constraint, disconnect_block, job, static_port, update_strategy};
 
 fn system_job(id: &str) -> Job {
     let mut system = job(id, 1);
@@ -34,7 +34,7 @@ fn system_job_runs_once_on_every_node_including_new_ones() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(3, |_, _| {});
     fixture.register_and_evaluate(system_job("agent"));
-    assert_eq!(fixture.live_names("agent"), ["agent.g[0]", "agent.g[0]", "agent.g[0]"]);
+    assert_eq!(fixture.live_allocation_names("agent"), ["agent.g[0]", "agent.g[0]", "agent.g[0]"]);
     assert!(fixture.evaluate("agent").plan.is_none());
     fixture.add_nodes(1, |_, _| {});
     fixture.evaluate("agent");
@@ -46,7 +46,7 @@ fn cluster_with_disconnect_job() -> (Fixture, Arc<Allocation>) {
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, _| {});
     let mut agent = system_job("agent");
-    agent.task_groups[0].disconnect = disconnect(false);
+    agent.task_groups[0].disconnect = disconnect_block(false);
     fixture.register_and_evaluate(agent);
     fixture.mark_all_running("agent");
     let alloc = fixture.live_allocations("agent")[0].clone();
@@ -63,8 +63,8 @@ fn an_unknown_allocation_of_a_system_job_is_lost_after_its_timeout() {
     fixture.advance_clock(2);
     fixture.apply_outcome(&outcome);
     assert_eq!(fixture.state.allocation(alloc.id).unwrap().client_status, ClientStatus::Unknown);
-    fixture.now = outcome.created[0].wait_until;
-    fixture.process(&outcome.created[0]);
+    fixture.now = outcome.created_evaluations[0].wait_until;
+    fixture.process(&outcome.created_evaluations[0]);
     assert_eq!(fixture.state.allocation(alloc.id).unwrap().client_status, ClientStatus::Lost);
 }
 
@@ -91,7 +91,7 @@ fn an_allocation_stopped_by_a_host_shutdown_is_lost_if_its_host_never_returns() 
     let mut fixture = Fixture::new();
     fixture.add_nodes(1, |_, _| {});
     let mut agent = system_job("agent");
-    agent.task_groups[0].disconnect = disconnect(false);
+    agent.task_groups[0].disconnect = disconnect_block(false);
     fixture.register_and_evaluate(agent);
     let alloc = fixture.live_allocations("agent")[0].clone();
     fixture.report_host_shutdown(alloc.id);
@@ -172,7 +172,7 @@ fn filtered_nodes_fail_a_placement_only_if_no_node_is_feasible() {
     let outcome = fixture.register_and_evaluate(infeasible);
     let metric = &outcome.evaluation.failed_tg_allocs["g"];
     assert_eq!(metric.constraint_filtered["${attr.kernel.name} = windows"], 2);
-    assert!(outcome.created.is_empty(), "nothing to wait for");
+    assert!(outcome.created_evaluations.is_empty(), "nothing to wait for");
 }
 
 #[test]
@@ -183,14 +183,14 @@ fn a_full_node_blocks_a_system_job() {
     assert_eq!(fixture.live_allocations("agent").len(), 1);
     assert_eq!(outcome.evaluation.failed_tg_allocs["g"].dimension_exhausted["memory"], 1);
     assert_eq!(outcome.evaluation.queued_allocations["g"], 1);
-    assert_eq!(outcome.created.len(), 1);
+    assert_eq!(outcome.created_evaluations.len(), 1);
 }
 
 #[test]
 fn a_system_job_blocked_on_a_full_node_does_not_restart_in_a_loop_elsewhere() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |index, node| node.node_resources.memory.memory_mb = if index == 0 { 100 } else { 1_000 });
-    let blocked_id = fixture.register_and_evaluate(system_job("agent")).created[0].id;
+    let blocked_id = fixture.register_and_evaluate(system_job("agent")).created_evaluations[0].id;
     for expected_live in [1, 0] {
         let last = fixture.live_allocations("agent")[0].id;
         fixture.set_client_status(last, ClientStatus::Failed);
@@ -539,7 +539,7 @@ fn dynamic_ports_of_a_node_never_collide() {
 }
 
 /// A job with `count` identical groups and one job-level constraint.
-fn distinct_groups(mut job: Job, count: usize, left: &str, operator: &str) -> Job {
+fn with_groups_and_constraint(mut job: Job, count: usize, left: &str, operator: &str) -> Job {
     let group = job.task_groups[0].clone();
     job.task_groups = vec![group; count];
     for (index, group) in job.task_groups.iter_mut().enumerate() {
@@ -556,7 +556,7 @@ fn job_level_distinct_constraints_apply_across_groups() {
         fixture.add_nodes(3, |index, node| {
             node.meta.insert("rack".into(), format!("r{}", index % 2).into());
         });
-        fixture.register_and_evaluate(distinct_groups(job("web", 1), 4, left, operator));
+        fixture.register_and_evaluate(with_groups_and_constraint(job("web", 1), 4, left, operator));
         let hosts: std::collections::BTreeSet<_> =
             fixture.live_allocations("web").iter().map(|alloc| alloc.node_id).collect();
         assert_eq!((fixture.live_allocations("web").len(), hosts.len()), (expected, expected), "{operator}");
@@ -567,9 +567,9 @@ fn job_level_distinct_constraints_apply_across_groups() {
 fn distinct_hosts_does_not_separate_the_groups_of_a_system_job() {
     let mut fixture = Fixture::new();
     fixture.add_nodes(2, |_, _| {});
-    fixture.register_and_evaluate(distinct_groups(system_job("agent"), 2, "", "distinct_hosts"));
+    fixture.register_and_evaluate(with_groups_and_constraint(system_job("agent"), 2, "", "distinct_hosts"));
     assert_eq!(fixture.live_allocations("agent").len(), 4);
-    let mut newer = distinct_groups(system_job("agent"), 2, "", "distinct_hosts");
+    let mut newer = with_groups_and_constraint(system_job("agent"), 2, "", "distinct_hosts");
     newer.priority = 60;
     let desired = fixture.register_and_evaluate(newer).annotations.unwrap().desired_tg_updates;
     assert_eq!((desired["g0"].in_place_update, desired["g1"].in_place_update), (2, 2));

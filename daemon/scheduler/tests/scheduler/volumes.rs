@@ -152,10 +152,10 @@ fn each_allocation_waits_for_the_csi_volume_of_its_index() {
     let outcome =
         fixture.register_and_evaluate(job_with_volume("es", 2, volume_request("csi", "es-${NOMAD_ALLOC_INDEX}")));
     assert_eq!(
-        (fixture.live_names("es"), filter_reasons(&outcome)),
+        (fixture.live_allocation_names("es"), filter_reasons(&outcome)),
         (vec!["es.g[1]".into()], vec!["missing CSI volume es-0".into()])
     );
-    assert_eq!(outcome.created[0].status, EvaluationStatus::Blocked);
+    assert_eq!(outcome.created_evaluations[0].status, EvaluationStatus::Blocked);
     assert_explains(&fixture, "es", &["- CSI volume es-0 does not exist in namespace \"default\"", "volume create"]);
     add_csi_volume(&mut fixture, "es-0", Vec::new());
     fixture.evaluate("es");

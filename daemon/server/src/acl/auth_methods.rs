@@ -3,7 +3,7 @@
 use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Redacted};
 use nomadd_state::{AclDelete, AclUpsert};
 
-use super::{ValidationErrors, begin_write, delete, hash, login, require_authoritative_region, upsert};
+use super::{ValidationErrors, content_hash, delete, lock_acl_writes, login, require_authoritative_region, upsert};
 use crate::config::AclConfig;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
@@ -18,7 +18,7 @@ const REDACTED: &str = "redacted";
 /// Creates an auth method, or updates the one with its name. An update keeps the fields that it leaves empty.
 pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> EndpointResult<(u64, AclAuthMethod)> {
     require_authoritative_region(server)?;
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let existing = state.acl_auth_method(&method.name);
     if let Some(old) = existing {
         merge(&mut method, old);
@@ -26,7 +26,7 @@ pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Endp
     if method.token_name_format.is_empty() {
         method.token_name_format = DEFAULT_TOKEN_NAME_FORMAT.to_owned();
     }
-    validate(&method, &server.config().acl).finish("auth method")?;
+    validate(&method, &server.config().acl).into_result("auth method")?;
     if let Some(other) =
         state.acl_auth_methods().find(|other| method.default && other.default && other.name != method.name)
     {
@@ -35,23 +35,23 @@ pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Endp
     method.modify_time = server.now();
     method.create_time = existing.map_or(method.modify_time, |old| old.create_time);
     let AclAuthMethod { name, kind, token_locality, token_name_format, max_token_ttl, default, config, .. } =
-        redacted(&method);
-    method.hash = hash(&(name, kind, token_locality, token_name_format, max_token_ttl, default, config));
+        redacted_auth_method(&method);
+    method.hash = content_hash(&(name, kind, token_locality, token_name_format, max_token_ttl, default, config));
     let index = upsert(server, AclUpsert { auth_methods: vec![method.clone()], ..AclUpsert::default() }).await?;
     let create_index = existing.map_or(index, |old| old.create_index);
-    Ok((index, AclAuthMethod { create_index, modify_index: index, ..redacted(&method) }))
+    Ok((index, AclAuthMethod { create_index, modify_index: index, ..redacted_auth_method(&method) }))
 }
 
 /// Deletes an auth method with its binding rules. Tokens that it issued stay valid until they expire.
 pub async fn delete_auth_method(server: &Server, name: &str) -> EndpointResult<u64> {
     require_authoritative_region(server)?;
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     state.acl_auth_method(name).ok_or_else(|| EndpointError::not_found("ACL auth method not found"))?;
     delete(server, AclDelete { auth_methods: vec![name.into()], ..AclDelete::default() }).await
 }
 
 /// An auth method without its client secret.
-pub fn redacted(method: &AclAuthMethod) -> AclAuthMethod {
+pub fn redacted_auth_method(method: &AclAuthMethod) -> AclAuthMethod {
     let mut method = method.clone();
     if let Some(config) = method.config.as_mut().filter(|config| !config.oidc_client_secret.is_empty()) {
         config.oidc_client_secret = Redacted(REDACTED.to_owned());

@@ -7,7 +7,10 @@ use nomadd_filter::Filter;
 use nomadd_model::{AclAuthMethod, AclBindingRule, ObjectId, SharedStr};
 use nomadd_state::{AclDelete, AclUpsert, State};
 
-use super::{ValidationErrors, begin_write, delete, hash, is_name, random_id, require_authoritative_region, upsert};
+use super::{
+    ValidationErrors, content_hash, delete, is_valid_name, lock_acl_writes, random_id, require_authoritative_region,
+    upsert,
+};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
@@ -26,7 +29,7 @@ pub(super) struct Bindings {
 /// Creates a binding rule, or updates the one with its ID. An update keeps the method, type and name that it leaves empty.
 pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> EndpointResult<(u64, AclBindingRule)> {
     require_authoritative_region(server)?;
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let existing = state.acl_binding_rule(rule.id);
     match existing {
         Some(old) => merge(&mut rule, old)?,
@@ -37,14 +40,14 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Endp
     }
     let mut errors = ValidationErrors::default();
     errors.push_if(rule.auth_method.is_empty(), "auth method is missing");
-    errors.finish("binding rule")?;
+    errors.into_result("binding rule")?;
     let method = state.acl_auth_method(&rule.auth_method);
     let method =
         method.ok_or_else(|| EndpointError::bad_request(format!("ACL auth method {} not found", rule.auth_method)))?;
-    validate(&rule, method).finish("binding rule")?;
+    validate(&rule, method).into_result("binding rule")?;
     rule.modify_time = server.now();
     rule.create_time = existing.map_or(rule.modify_time, |old| old.create_time);
-    rule.hash = hash(&(&rule.description, &rule.auth_method, &rule.selector, &rule.bind_type, &rule.bind_name));
+    rule.hash = content_hash(&(&rule.description, &rule.auth_method, &rule.selector, &rule.bind_type, &rule.bind_name));
     let index = upsert(server, AclUpsert { binding_rules: vec![rule.clone()], ..AclUpsert::default() }).await?;
     let create_index = existing.map_or(index, |old| old.create_index);
     Ok((index, AclBindingRule { create_index, modify_index: index, ..rule }))
@@ -53,14 +56,14 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Endp
 /// Deletes a binding rule.
 pub async fn delete_binding_rule(server: &Server, id: ObjectId) -> EndpointResult<u64> {
     require_authoritative_region(server)?;
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     state.acl_binding_rule(id).ok_or_else(|| EndpointError::not_found("ACL binding rule not found"))?;
     delete(server, AclDelete { binding_rules: vec![id], ..AclDelete::default() }).await
 }
 
 /// Applies every rule of a method whose selector matches. A selector that cannot be evaluated does not match, and a name that no
 /// role or policy has is skipped.
-pub(super) fn bind(state: &State, method: &str, claims: &MappedClaims) -> Bindings {
+pub(super) fn apply_binding_rules(state: &State, method: &str, claims: &MappedClaims) -> Bindings {
     let data = serde_json::json!(claims);
     let matches = |selector: &str| {
         selector.trim().is_empty() || Filter::parse(selector).and_then(|filter| filter.matches(&data)).unwrap_or(false)
@@ -100,11 +103,11 @@ fn validate(rule: &AclBindingRule, method: &AclAuthMethod) -> ValidationErrors {
         ROLE | POLICY if rule.bind_name.is_empty() => errors.push("bind name is missing"),
         ROLE | POLICY => {
             let mappings = || method.config.iter().flat_map(|config| config.claim_mappings.values());
-            let sample = |name: &str| {
+            let placeholder_value = |name: &str| {
                 mappings().any(|mapped| name.strip_prefix("value.") == Some(mapped)).then(|| "x".to_owned())
             };
             errors.push_if(
-                !interpolate(&rule.bind_name, sample).is_some_and(|name| is_name(&name)),
+                !interpolate(&rule.bind_name, placeholder_value).is_some_and(|name| is_valid_name(&name)),
                 "bind name is invalid: use letters, digits, dashes, and ${value.NAME} of the auth method's ClaimMappings",
             );
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use nomadd_model::{AclToken, BootstrapRequest};
 use nomadd_state::{AclBootstrap, Command};
 
-use super::{begin_write, is_uuid, require_authoritative_region, tokens};
+use super::{is_uuid, lock_acl_writes, require_authoritative_region, tokens};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
@@ -17,7 +17,7 @@ const MAX_RESET_FILE_BYTES: u64 = 256;
 /// bootstrap.
 pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointResult<(u64, AclToken)> {
     require_authoritative_region(server)?;
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let reset_index = state.acl_bootstrap_index();
     if reset_index != 0 {
         let path = reset_file(server);
@@ -35,7 +35,8 @@ pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointRe
         refusal.map_or(Ok(()), |message| Err(EndpointError::bad_request(message)))?;
     }
     let (name, kind) = ("Bootstrap Token".to_owned(), AclToken::MANAGEMENT.into());
-    let mut token = tokens::with_hash(AclToken { name, kind, global: true, ..tokens::new_token(server.now())? });
+    let mut token =
+        tokens::with_computed_hash(AclToken { name, kind, global: true, ..tokens::new_token(server.now())? });
     let secret = request.bootstrap_secret;
     if !secret.is_empty() {
         if !is_uuid(&secret) {

@@ -11,8 +11,8 @@ use nomadd_model::{
 };
 
 use super::auth_methods::{JWT, OIDC};
-use super::binding_rules::{Bindings, bind};
-use super::{require_authoritative_region, require_enabled, tokens, with_role_names};
+use super::binding_rules::{Bindings, apply_binding_rules};
+use super::{require_acls_enabled, require_authoritative_region, tokens, with_role_names};
 use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
 use crate::server::Server;
@@ -73,9 +73,9 @@ pub(super) fn token_name(method: &AclAuthMethod, claim: impl Fn(&str) -> Option<
 }
 
 fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> EndpointResult<()> {
-    require_enabled(server)?;
+    require_acls_enabled(server)?;
     let missing = fields.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| format!("missing {name}"));
-    super::ValidationErrors(missing.collect()).finish_with(&format!("invalid {request} request"))
+    super::ValidationErrors(missing.collect()).into_result_with_prefix(&format!("invalid {request} request"))
 }
 
 /// Finds an auth method. One that issues global tokens is served by the authoritative region from the first request on,
@@ -113,7 +113,7 @@ async fn issue_token(
     }
     let claims = MappedClaims::new(config, claims)?;
     let state = server.state();
-    let Bindings { management, policies, roles } = bind(&state, &method.name, &claims);
+    let Bindings { management, policies, roles } = apply_binding_rules(&state, &method.name, &claims);
     if !management && policies.is_empty() && roles.is_empty() {
         return Err(EndpointError::bad_request("no role or policy bindings matched"));
     }

@@ -3,7 +3,7 @@
 use nomadd_model::{AclToken, Duration, OneTimeToken, Redacted, TokenRefusal};
 use nomadd_state::{AclDelete, AclUpsert, Command};
 
-use super::{begin_write, delete, random_id, with_role_names};
+use super::{delete, lock_acl_writes, random_id, with_role_names};
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
@@ -11,7 +11,7 @@ const LIFETIME: Duration = Duration::from_secs(600);
 
 /// Creates a one-time token for a token. It replaces that token's earlier one, which bounds their number.
 pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointResult<(u64, OneTimeToken)> {
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let token = state.acl_token(accessor).ok_or_else(|| denied(TokenRefusal::NotFound.message()))?;
     let one_time_token = OneTimeToken {
         accessor_id: token.accessor_id.clone(),
@@ -31,7 +31,7 @@ pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointR
 
 /// Deletes a one-time token and returns the token that it refers to.
 pub async fn exchange_one_time_token(server: &Server, secret: &str) -> EndpointResult<(u64, AclToken)> {
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let one_time_token = state.one_time_token(secret).filter(|one_time_token| one_time_token.expires_at > server.now());
     let one_time_token =
         one_time_token.ok_or_else(|| denied("Permission denied: the one-time token is unknown, used or expired"))?;

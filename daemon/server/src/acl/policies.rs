@@ -4,7 +4,7 @@ use nomadd_acl::Policy;
 use nomadd_model::AclPolicy;
 use nomadd_state::{AclDelete, AclUpsert};
 
-use super::{ValidationErrors, delete, hash, require_authoritative_region, upsert};
+use super::{ValidationErrors, content_hash, delete, require_authoritative_region, upsert};
 use crate::error::EndpointResult;
 use crate::server::Server;
 
@@ -25,8 +25,8 @@ pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> EndpointResul
         errors.push_if(has_group && !has_job, "job ID must be set to set group");
         errors.push_if(!job_acl.task.is_empty() && !has_group, "group must be set to set task");
     }
-    errors.finish("policy")?;
-    policy.hash = hash(&(&policy.name, &policy.description, &policy.rules, &policy.job_acl));
+    errors.into_result("policy")?;
+    policy.hash = content_hash(&(&policy.name, &policy.description, &policy.rules, &policy.job_acl));
     upsert(server, AclUpsert { policies: vec![policy], ..AclUpsert::default() }).await
 }
 

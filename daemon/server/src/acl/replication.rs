@@ -11,7 +11,7 @@ use nomadd_runtime::{Backoff, TaskKind};
 use nomadd_state::{AclDelete, AclUpsert, Command, State, Table, WatchKey};
 use tokio::sync::mpsc;
 
-use super::{begin_write, require_enabled, upstream_region};
+use super::{lock_acl_writes, remote_authoritative_region, require_acls_enabled};
 use crate::remote::to_rpc_error;
 use crate::server::Server;
 
@@ -33,8 +33,8 @@ pub(crate) async fn serve(
     request: AclReplicateRequest,
     updates: mpsc::Sender<Vec<u8>>,
 ) -> Result<(), RpcError> {
-    require_enabled(server).map_err(to_rpc_error)?;
-    server.catch_up().await?;
+    require_acls_enabled(server).map_err(to_rpc_error)?;
+    server.wait_for_read_index().await?;
     if !server.resolve_token(&request.token).management {
         return Err(RpcError::Refused(
             "Permission denied: set acl.replication_token to a management token of the authoritative region".to_owned(),
@@ -49,7 +49,7 @@ async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sende
     let mut last_sent = None;
     // A partitioned server ends the stream, so that the subscriber moves to one that sees deleted tokens and policies.
     while server.resolve_token(&request.token).management && server.raft().has_leader() {
-        let replica = replica(&server.state());
+        let replica = replica_from_state(&server.state());
         if last_sent.as_ref() != Some(&replica) {
             let message = encode(&replica).inspect_err(|error| tracing::error!(%error, "ACLs cannot be replicated"));
             let Ok(message) = message else { return };
@@ -72,7 +72,7 @@ pub(crate) async fn replication_loop(server: Server) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().random, 1.0);
     loop {
         if let Err(error) = replicate_once(&server, &mut backoff).await {
-            let region = upstream_region(&server).unwrap_or_default();
+            let region = remote_authoritative_region(&server).unwrap_or_default();
             tracing::warn!(%error, region, "failed to replicate ACLs from the authoritative region; retrying");
         }
         backoff.sleep().await;
@@ -80,8 +80,10 @@ pub(crate) async fn replication_loop(server: Server) {
 }
 
 async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
-    let sources =
-        server.cluster().zip(upstream_region(server)).map(|(cluster, region)| cluster.alive_servers_in(region));
+    let sources = server
+        .cluster()
+        .zip(remote_authoritative_region(server))
+        .map(|(cluster, region)| cluster.alive_servers_in(region));
     let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
     let source = &sources[(server.runtime().random.next_u64() % sources.len() as u64) as usize];
     let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
@@ -96,7 +98,7 @@ async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), Rp
             _ = state_replaced.changed() => None,
         };
         let Some(replica) = replica.transpose()? else { break };
-        let (_guard, state) = begin_write(server).await.map_err(to_rpc_error)?;
+        let (_guard, state) = lock_acl_writes(server).await.map_err(to_rpc_error)?;
         for command in diff_commands(&state, &replica) {
             server.commit(command).await.map_err(to_rpc_error)?;
         }
@@ -105,7 +107,7 @@ async fn replicate_once(server: &Server, backoff: &mut Backoff) -> Result<(), Rp
     updates.end_error().map_or(Ok(()), |error| Err(RpcError::Refused(error.to_string())))
 }
 
-fn replica(state: &State) -> AclReplica {
+fn replica_from_state(state: &State) -> AclReplica {
     AclReplica {
         policies: state.acl_policies().cloned().collect(),
         roles: state.acl_roles().cloned().collect(),
@@ -118,7 +120,7 @@ fn replica(state: &State) -> AclReplica {
 /// The commands that make a state equal to a replica (the authoritative region's global ACL objects). Deletions come
 /// first, and a policy precedes the objects that link to it.
 fn diff_commands(state: &State, remote: &AclReplica) -> Vec<Command> {
-    let local = replica(state);
+    let local = replica_from_state(state);
     let mut deleted = AclDelete::default();
     let mut upserts = Vec::new();
     macro_rules! compare {
@@ -161,7 +163,7 @@ mod tests {
 
     #[test]
     fn region_replicates_global_objects_and_keeps_its_local_tokens() {
-        let remote = replica(&state_with(50, "new", vec![token("added", true), token("theirs", false)]));
+        let remote = replica_from_state(&state_with(50, "new", vec![token("added", true), token("theirs", false)]));
         let mut state = state_with(2, "old", vec![token("revoked", true), token("ours", false)]);
         for (index, command) in (3..).zip(diff_commands(&state, &remote)) {
             state.apply(index, Time(1), command);

@@ -52,7 +52,7 @@ pub(crate) fn grant_for_secret(server: &Server, state: &State, secret: &str) -> 
 /// it.
 pub(crate) fn grant_for_workload(state: &State, allocation: AllocationId, task: &str) -> Grant {
     let live = state.allocation(allocation).filter(|found| !found.client_status.is_terminal());
-    match live.and_then(|allocation| workload(state, allocation, task)) {
+    match live.and_then(|allocation| workload_for_task(state, allocation, task)) {
         Some(workload) => with_attached_policies(state, workload),
         None => Grant::refused(TokenRefusal::AllocationEnded),
     }
@@ -60,7 +60,7 @@ pub(crate) fn grant_for_workload(state: &State, allocation: AllocationId, task: 
 
 /// The workload (namespace, job, group and task) that policies are attached to. A child job uses its parent's ID,
 /// because its own is not known when policies are written.
-pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Option<Workload> {
+pub(crate) fn workload_for_task(state: &State, allocation: &Allocation, task: &str) -> Option<Workload> {
     let job = state.job_for_allocation(allocation)?;
     Some(Workload {
         namespace: allocation.namespace.clone(),
@@ -89,7 +89,7 @@ pub(crate) fn rules_for_node(server: &Server, state: &State, node: NodeId) -> Ve
             continue;
         };
         let names = group.tasks.iter().map(|task| &*task.name).chain([""]);
-        for workload in names.filter_map(|task| workload(state, allocation, task)) {
+        for workload in names.filter_map(|task| workload_for_task(state, allocation, task)) {
             if seen.insert([&workload.namespace, &workload.job_id, &workload.group, &workload.task].map(Clone::clone)) {
                 rules.push(server.acl().rules_cache.get(&with_attached_policies(state, workload)));
             }

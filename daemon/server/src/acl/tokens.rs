@@ -6,7 +6,7 @@ use nomadd_model::{AclRoleLink, AclToken, Duration, Redacted, Time};
 use nomadd_state::{AclDelete, AclUpsert, State};
 
 use super::{
-    MAX_LINKS, MAX_NAME_BYTES, ValidationErrors, begin_write, delete, hash, is_uuid, random_id,
+    MAX_NAME_BYTES, MAX_POLICIES_OR_ROLES, ValidationErrors, content_hash, delete, is_uuid, lock_acl_writes, random_id,
     require_authoritative_region, upsert,
 };
 use crate::config::AclConfig;
@@ -17,7 +17,7 @@ pub(super) const MAX_TOKEN_NAME_BYTES: usize = 256;
 
 /// Creates a token, or updates the one with its accessor. A new client token may specify its accessor and secret.
 pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(u64, AclToken)> {
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let existing = state.acl_token(&token.accessor_id).map(AsRef::as_ref);
     if token.global || existing.is_some_and(|old| old.global) {
         require_authoritative_region(server)?;
@@ -30,14 +30,14 @@ pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(
             set_expiry(&mut token, &server.config().acl, server.now(), &mut errors);
         }
     }
-    errors.finish("token")?;
+    errors.into_result("token")?;
     token.roles = resolve_role_links(&state, &token.roles)?;
     store(server, token, existing.map(|old| old.create_index)).await
 }
 
 /// Deletes a token.
 pub async fn delete_token(server: &Server, accessor: &str) -> EndpointResult<u64> {
-    let (_guard, state) = begin_write(server).await?;
+    let (_guard, state) = lock_acl_writes(server).await?;
     let token = state.acl_token(accessor);
     // An unknown token may be a global one that has not been replicated yet.
     if token.is_none_or(|token| token.global) {
@@ -62,8 +62,8 @@ pub(super) fn new_token(now: Time) -> EndpointResult<AclToken> {
     Ok(AclToken { accessor_id, secret_id, create_time: now, ..AclToken::default() })
 }
 
-pub(super) fn with_hash(token: AclToken) -> AclToken {
-    AclToken { hash: hash(&(&token.name, &token.kind, &token.policies, &token.roles, token.global)), ..token }
+pub(super) fn with_computed_hash(token: AclToken) -> AclToken {
+    AclToken { hash: content_hash(&(&token.name, &token.kind, &token.policies, &token.roles, token.global)), ..token }
 }
 
 pub(super) async fn store(
@@ -71,7 +71,7 @@ pub(super) async fn store(
     token: AclToken,
     create_index: Option<u64>,
 ) -> EndpointResult<(u64, AclToken)> {
-    let token = with_hash(token);
+    let token = with_computed_hash(token);
     let index = upsert(server, AclUpsert { tokens: vec![token.clone()], ..AclUpsert::default() }).await?;
     Ok((index, AclToken { create_index: create_index.unwrap_or(index), modify_index: index, ..token }))
 }
@@ -87,8 +87,11 @@ fn check_fields(token: &AclToken) -> ValidationErrors {
         }
         _ => errors.push("token type must be client or management"),
     }
-    let has_too_many = token.policies.len().max(token.roles.len()) > MAX_LINKS;
-    errors.push_if(has_too_many, &format!("a token has at most {MAX_LINKS} policies and {MAX_LINKS} roles"));
+    let has_too_many = token.policies.len().max(token.roles.len()) > MAX_POLICIES_OR_ROLES;
+    errors.push_if(
+        has_too_many,
+        &format!("a token has at most {MAX_POLICIES_OR_ROLES} policies and {MAX_POLICIES_OR_ROLES} roles"),
+    );
     errors.push_if(token.policies.iter().any(|name| name.len() > MAX_NAME_BYTES), "policy name too long");
     errors
 }

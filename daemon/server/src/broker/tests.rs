@@ -61,7 +61,7 @@ fn new_and_unblocked_evaluations_alternate() {
     assert_eq!((dequeue(&mut broker, 1).unwrap().0, dequeue(&mut broker, 1).unwrap().0), (3, 2));
     let (stop, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(stop, 4);
-    assert_eq!(broker.acknowledge(id(4), token, clocks(1)).unwrap(), [Action::Wake]);
+    assert_eq!(broker.acknowledge(id(4), token, clocks(1)).unwrap(), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 1).unwrap().0, 1);
     assert_eq!(broker.stats(), Stats { in_flight: 3, ..Stats::default() });
 }
@@ -76,7 +76,7 @@ fn a_job_has_one_evaluation_in_flight_and_only_the_newest_pending_one_follows() 
     assert_eq!(first, 1);
     assert_eq!(dequeue(&mut broker, 1), None);
     let actions = broker.acknowledge(id(1), token, clocks(2)).unwrap();
-    assert_eq!(actions, [Action::Cancel(vec![id(2), id(3)]), Action::Wake]);
+    assert_eq!(actions, [Action::Cancel(vec![id(2), id(3)]), Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 2).unwrap().0, 4);
     assert_eq!(broker.stats(), Stats { in_flight: 1, ..Stats::default() });
 }
@@ -88,7 +88,7 @@ fn an_older_evaluation_of_higher_priority_waits_for_the_index_of_those_it_supers
         enqueue(&mut broker, evaluation(number, "a", priority), 1);
     }
     let (_, token) = dequeue(&mut broker, 1).unwrap();
-    assert_eq!(broker.acknowledge(id(1), token, clocks(1)).unwrap(), [Action::Cancel(vec![id(3)]), Action::Wake]);
+    assert_eq!(broker.acknowledge(id(1), token, clocks(1)).unwrap(), [Action::Cancel(vec![id(3)]), Action::WakeWorker]);
     let next = broker.dequeue(clocks(1)).unwrap().evaluation;
     assert_eq!((next.id, next.snapshot_index), (id(2), 3), "workers wait for that index");
 }
@@ -103,7 +103,7 @@ fn tokens_are_not_reused_after_a_reset() {
     enqueue(&mut broker, evaluation(1, "a", 50), 2);
     let (_, new_token) = dequeue(&mut broker, 2).unwrap();
     assert_eq!(broker.acknowledge(id(1), old_token, clocks(2)), Err(StaleDelivery));
-    assert_eq!(broker.pause(id(1), old_token), Err(StaleDelivery));
+    assert_eq!(broker.pause_nack_timer(id(1), old_token), Err(StaleDelivery));
     assert!(broker.acknowledge(id(1), new_token, clocks(2)).is_ok());
 }
 
@@ -121,7 +121,7 @@ fn a_delayed_evaluation_is_ready_at_its_time() {
     assert_eq!(enqueue(&mut broker, Evaluation { wait_until: time_at(10), ..evaluation(1, "a", 50) }, 1), []);
     assert_eq!(broker.next_due(), Some(time_at(10)));
     assert_eq!(broker.tick(clocks(9)), []);
-    assert_eq!(broker.tick(clocks(10)), [Action::Wake]);
+    assert_eq!(broker.tick(clocks(10)), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 10).unwrap().0, 1);
 }
 
@@ -137,14 +137,14 @@ fn setting_the_wall_clock_back_does_not_extend_delays() {
     // A new leader enqueues it without knowing how long it has waited.
     broker.enqueue(delayed(2, "b"), back_by_an_hour(7250));
     assert_eq!(broker.tick(back_by_an_hour(7299)), []);
-    assert_eq!(broker.tick(back_by_an_hour(7300)), [Action::Wake]);
+    assert_eq!(broker.tick(back_by_an_hour(7300)), [Action::WakeWorker]);
     let (first, token) = dequeue(&mut broker, 7300).unwrap();
     assert_eq!(first, 1);
     broker.nack(id(1), token, back_by_an_hour(7300)).unwrap();
-    assert_eq!(broker.tick(back_by_an_hour(7301)), [Action::Wake]);
+    assert_eq!(broker.tick(back_by_an_hour(7301)), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 7301).unwrap().0, 1);
     assert_eq!(broker.next_due(), Some(time_at(7350)));
-    assert_eq!(broker.tick(back_by_an_hour(7350)), [Action::Wake]);
+    assert_eq!(broker.tick(back_by_an_hour(7350)), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 7350).unwrap().0, 2);
 }
 
@@ -157,10 +157,13 @@ fn a_delayed_evaluation_is_not_superseded() {
     assert_eq!(broker.tick(clocks(10)), []);
     enqueue(&mut broker, evaluation(3, "a", 50), 10);
     enqueue(&mut broker, evaluation(4, "a", 50), 10);
-    assert_eq!(broker.acknowledge(id(1), token, clocks(10)).unwrap(), [Action::Cancel(vec![id(3)]), Action::Wake]);
+    assert_eq!(
+        broker.acknowledge(id(1), token, clocks(10)).unwrap(),
+        [Action::Cancel(vec![id(3)]), Action::WakeWorker]
+    );
     let (newest, token) = dequeue(&mut broker, 10).unwrap();
     assert_eq!((newest, broker.stats().pending), (4, 1));
-    assert_eq!(broker.acknowledge(id(4), token, clocks(10)).unwrap(), [Action::Wake]);
+    assert_eq!(broker.acknowledge(id(4), token, clocks(10)).unwrap(), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 10).unwrap().0, 2);
 }
 
@@ -172,14 +175,14 @@ fn a_nacked_evaluation_is_redelivered_and_fails_at_the_delivery_limit() {
     let (_, token) = dequeue(&mut broker, 0).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(0)).unwrap(), []);
     assert_eq!(dequeue(&mut broker, 0), None, "it stays the job's current evaluation during the backoff");
-    assert_eq!(broker.tick(clocks(1)), [Action::Wake]);
+    assert_eq!(broker.tick(clocks(1)), [Action::WakeWorker]);
     let (_, token) = dequeue(&mut broker, 1).unwrap();
     assert_eq!(broker.nack(id(1), token, clocks(1)).unwrap(), []);
     assert_eq!(broker.next_due(), Some(time_at(21)));
     broker.tick(clocks(21));
     let (_, token) = dequeue(&mut broker, 21).unwrap();
     let actions = broker.nack(id(1), token, clocks(21)).unwrap();
-    assert!(matches!(&actions[..], [Action::Fail(failed), Action::Wake] if failed.id == id(1)));
+    assert!(matches!(&actions[..], [Action::Fail(failed), Action::WakeWorker] if failed.id == id(1)));
     assert_eq!(dequeue(&mut broker, 21).unwrap().0, 2);
 }
 
@@ -200,10 +203,10 @@ fn paused_delivery_does_not_time_out() {
     let mut broker = Broker::new(Limits::default());
     enqueue(&mut broker, evaluation(1, "a", 50), 0);
     let (_, token) = dequeue(&mut broker, 0).unwrap();
-    broker.pause(id(1), token).unwrap();
+    broker.pause_nack_timer(id(1), token).unwrap();
     assert_eq!(broker.next_due(), None);
     assert_eq!(broker.tick(clocks(600)), []);
-    broker.resume(id(1), token, clocks(600)).unwrap();
+    broker.resume_nack_timer(id(1), token, clocks(600)).unwrap();
     assert_eq!(broker.next_due(), Some(time_at(660)));
     assert!(broker.acknowledge(id(1), token, clocks(601)).is_ok());
 }
@@ -215,7 +218,7 @@ fn an_evaluation_enqueued_while_in_flight_is_delivered_again() {
     let (_, token) = dequeue(&mut broker, 0).unwrap();
     enqueue(&mut broker, evaluation(1, "a", 50), 1);
     assert_eq!(dequeue(&mut broker, 1), None);
-    assert_eq!(broker.acknowledge(id(1), token, clocks(2)).unwrap(), [Action::Wake]);
+    assert_eq!(broker.acknowledge(id(1), token, clocks(2)).unwrap(), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 2).unwrap().0, 1);
 }
 
@@ -224,7 +227,7 @@ fn forgetting_an_evaluation_releases_the_next_of_its_job() {
     let mut broker = Broker::new(Limits::default());
     enqueue(&mut broker, evaluation(1, "a", 50), 0);
     enqueue(&mut broker, evaluation(2, "a", 50), 0);
-    assert_eq!(broker.forget(&[id(1)]), [Action::Wake]);
+    assert_eq!(broker.forget(&[id(1)]), [Action::WakeWorker]);
     assert_eq!(dequeue(&mut broker, 0).unwrap().0, 2);
     broker.forget(&[id(2)]);
     assert_eq!(broker.stats(), Stats::default());

@@ -12,13 +12,13 @@ const MAX_SERVERS_NAMED: usize = 5;
 pub(super) fn explain_missing_servers(
     servers: &[GossipServer],
     region: &str,
-    expect: u32,
+    bootstrap_expect: u32,
     join_failure: Option<&str>,
 ) -> String {
     let (local, foreign): (Vec<&GossipServer>, Vec<&GossipServer>) =
         servers.iter().partition(|server| server.region == region);
     let is_alive = |server: &GossipServer| server.status == Status::Alive;
-    let ready = local.iter().filter(|server| is_alive(server) && server.bootstrap_expect == expect).count();
+    let ready = local.iter().filter(|server| is_alive(server) && server.bootstrap_expect == bootstrap_expect).count();
     let mut causes = Vec::new();
     let other_regions = foreign.iter().filter(|server| is_alive(server));
     if let Some(names) =
@@ -31,7 +31,7 @@ pub(super) fn explain_missing_servers(
     let without_expect = local.iter().filter(|server| is_alive(server) && server.bootstrap_expect == 0);
     if let Some(names) = format_names(without_expect.map(|server| server.name.to_string())) {
         causes.push(format!(
-            "servers without bootstrap_expect do not count: {names}; set bootstrap_expect = {expect} there"
+            "servers without bootstrap_expect do not count: {names}; set bootstrap_expect = {bootstrap_expect} there"
         ));
     }
     let failed = local.iter().filter(|server| server.status == Status::Failed);
@@ -43,7 +43,7 @@ pub(super) fn explain_missing_servers(
         causes.push("add the others with server_join, or with 'nomadctl server join ADDRESS'".to_owned());
     }
     format!(
-        "{ready} of the {expect} servers of bootstrap_expect have joined in region {region:?}; {}",
+        "{ready} of the {bootstrap_expect} servers of bootstrap_expect have joined in region {region:?}; {}",
         causes.join("; ")
     )
 }

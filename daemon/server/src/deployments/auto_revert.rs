@@ -24,7 +24,7 @@ pub(crate) enum Rollback {
 
 impl Rollback {
     /// Finds the version to revert to.
-    pub(crate) fn plan(state: &State, deployment: &Deployment) -> Self {
+    pub(crate) fn for_deployment(state: &State, deployment: &Deployment) -> Self {
         let (namespace, job_id) = (&deployment.namespace, &deployment.job_id);
         let Some(current) =
             state.job(namespace, job_id).filter(|job| deployment.belongs_to_job_version(job) && !job.stop)

@@ -63,7 +63,7 @@ pub(super) fn for_task(
     name: &str,
 ) -> Option<Claims> {
     let job = state.job_for_allocation(allocation)?;
-    let workload = resolve::workload(state, allocation, task)?;
+    let workload = resolve::workload_for_task(state, allocation, task)?;
     let task = if task.is_empty() { None } else { Some(job.group(&allocation.task_group)?.task(task)?) };
     let identity = task.and_then(|task| {
         if name == DEFAULT_NAME {

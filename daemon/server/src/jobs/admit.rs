@@ -8,7 +8,7 @@ use nomadd_state::State;
 use serde_json::{Map, Value};
 
 use super::{attribute_warnings, periodic};
-use crate::config::{DriverCheck, IdentityConfig};
+use crate::config::{DriverConfigCheck, IdentityConfig};
 use crate::server::Server;
 
 struct StateClusterLookup<'a>(&'a State, &'a IdentityConfig);
@@ -36,7 +36,7 @@ impl ClusterLookup for StateClusterLookup<'_> {
     }
 }
 
-struct SchemaValidator<'a>(&'a DriverCheck);
+struct SchemaValidator<'a>(&'a DriverConfigCheck);
 
 impl DriverValidator for SchemaValidator<'_> {
     fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String> {
@@ -65,7 +65,7 @@ pub(super) fn admit(
         },
         scheduler: state.scheduler_configuration(),
         cluster_lookup: &StateClusterLookup(state, &config.identity),
-        drivers: &SchemaValidator(&config.driver_check),
+        drivers: &SchemaValidator(&config.driver_config_check),
         existing_job: existing.map(AsRef::as_ref),
         now: server.now(),
     };

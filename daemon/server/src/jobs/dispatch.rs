@@ -33,7 +33,7 @@ pub async fn dispatch(
     for _ in 0..MAX_ATTEMPTS {
         let command = build_command(server, namespace, &request, idempotency_token)?;
         let response = if server.state().command_set() >= CommandSet::SECOND {
-            server.dispatches().write(command).await?
+            server.dispatch_queue().write(command).await?
         } else {
             // This path waits for an upgrade to complete, or names the outdated servers.
             Box::pin(server.propose(Command::JobDispatch(command))).await?.response

@@ -43,7 +43,7 @@ pub async fn force_periodic(
 pub(super) fn check_schedule(job: &Job, existing: Option<&Job>, now: Time) -> Result<Vec<String>, String> {
     let Some(config) = job.periodic.as_ref().filter(|config| config.enabled) else { return Ok(Vec::new()) };
     let mut warnings = nomadd_cron::warnings(config);
-    if nomadd_cron::next_time(config, now) == Ok(None) {
+    if nomadd_cron::next_launch_time(config, now) == Ok(None) {
         let message = "the periodic block never fires again, because all its times are in the past".to_owned();
         if existing.is_none_or(|existing| existing.periodic != job.periodic) {
             return Err(format!("Invalid cron spec: {message}"));

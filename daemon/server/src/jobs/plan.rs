@@ -48,7 +48,7 @@ pub async fn plan(
     let evaluation = Evaluation {
         annotate_plan: true,
         status: EvaluationStatus::Pending,
-        ..evaluation::for_job(&admitted.job, Trigger::JobRegister, evaluation::new_id(&runtime.random))
+        ..evaluation::new_for_job(&admitted.job, Trigger::JobRegister, evaluation::new_id(&runtime.random))
     };
     let register = JobRegister {
         job: Arc::new(admitted.job),
@@ -78,7 +78,7 @@ pub async fn plan(
         index,
         JobPlanResponse {
             annotations: outcome.annotations,
-            created_evals: outcome.created,
+            created_evals: outcome.created_evaluations,
             dependencies,
             diff,
             failed_tg_allocs: failed_groups
@@ -94,7 +94,8 @@ pub async fn plan(
 
 /// The next launch time, or the zero time if the schedule has no future launch.
 fn next_launch(periodic: &PeriodicConfig, now: Time) -> EndpointResult<Time> {
-    let next = nomadd_cron::next_time(periodic, now).map_err(|error| EndpointError::server_error(error.to_string()))?;
+    let next =
+        nomadd_cron::next_launch_time(periodic, now).map_err(|error| EndpointError::server_error(error.to_string()))?;
     Ok(next.unwrap_or_default())
 }
 

@@ -58,8 +58,8 @@ pub async fn scale(
         check_bounds(&state, job, group, count, server.config().max_job_count()).map_err(EndpointError::bad_request)?;
     }
     // The new count of a periodic or parameterized job applies to its next children.
-    let evaluation = (count.is_some() && !nomadd_state::is_parent(job))
-        .then(|| evaluation::for_job(job, Trigger::Scaling, evaluation::new_id(&server.runtime().random)));
+    let evaluation = (count.is_some() && !nomadd_state::is_parent_job(job))
+        .then(|| evaluation::new_for_job(job, Trigger::Scaling, evaluation::new_id(&server.runtime().random)));
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let now = server.now().unix_nanos();
     let event = ScalingEvent { count, error, message, meta, previous_count, time: now, ..Default::default() };

@@ -5,7 +5,8 @@ use nomadd_state::{Command, RootKey, RootKeyDelete, RootKeyUpsert};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::{
-    ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, ciphertext_counts, generate, unwrap_key, with_local_wrapping,
+    ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, ciphertext_counts, generate_root_key, unwrap_key,
+    with_local_wrapping,
 };
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
@@ -26,7 +27,7 @@ pub enum Rotation {
 /// Generates a new key and makes it the active one.
 pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> EndpointResult<(u64, RootKeyMeta)> {
     let _lock = server.peers().keyring_lock.lock().await;
-    let key = generate(server)?;
+    let key = generate_root_key(server)?;
     let meta = key.meta.clone();
     let mut keys = vec![key];
     if rotation == Rotation::Full {

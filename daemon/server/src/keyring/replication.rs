@@ -126,22 +126,22 @@ pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> Endpo
 /// Requests keys from the other servers, the leader first, whenever this server cannot decrypt one.
 pub(crate) async fn run(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
-    let is_missing = || server.state().root_keys().any(|key| unwrap_key(server.keystore(), key).is_err());
+    let is_key_missing = || server.state().root_keys().any(|key| unwrap_key(server.keystore(), key).is_err());
     loop {
-        if !is_missing() {
+        if !is_key_missing() {
             watcher.changed().await;
             continue;
         }
         let mut peers = server.peer_servers();
         peers.sort_by_key(|peer| !peer.leader);
         for peer in peers {
-            if is_missing()
+            if is_key_missing()
                 && let Err(error) = fetch_keys(&server, &peer.address).await
             {
                 tracing::debug!(%error, server = peer.name, "root keys are not replicated yet");
             }
         }
-        if is_missing() {
+        if is_key_missing() {
             let _changed =
                 tokio::time::timeout(POLL_INTERVAL + server.runtime().random.jitter(POLL_INTERVAL), watcher.changed())
                     .await;

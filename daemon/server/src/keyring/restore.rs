@@ -13,9 +13,9 @@ use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// The keys that this server could decrypt before a restore.
-pub(crate) struct SavedKeys(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
+pub(crate) struct KeysBeforeRestore(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
 
-impl SavedKeys {
+impl KeysBeforeRestore {
     pub(crate) fn capture(server: &Server) -> Self {
         let decrypt =
             |key: &Arc<RootKey>| Some((key.meta.key_id, (Arc::clone(key), unwrap_key(server.keystore(), key).ok()?)));
@@ -41,7 +41,7 @@ impl SavedKeys {
 }
 
 /// Writes the keys from before a restore into the restored state.
-pub(crate) async fn reapply_saved_keys(server: &Server, saved: SavedKeys) -> EndpointResult<()> {
+pub(crate) async fn reapply_saved_keys(server: &Server, saved: KeysBeforeRestore) -> EndpointResult<()> {
     let _lock = server.peers().keyring_lock.lock().await;
     let state = server.state();
     let is_usable =

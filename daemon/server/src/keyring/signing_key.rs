@@ -52,7 +52,7 @@ pub(crate) fn key_id(key: &RootKey) -> String {
 
 /// The newest key that this server can decrypt, with its `kid`.
 pub(crate) async fn newest_key(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
-    wait_for(server, |state| {
+    wait_for_key(server, |state| {
         let decrypt = |key: &Arc<RootKey>| {
             let private = unseal(
                 &unwrap_key(server.keystore(), key).ok()?,
@@ -68,10 +68,10 @@ pub(crate) async fn newest_key(server: &Server) -> EndpointResult<(String, Vec<u
 
 /// Waits until the cluster has a key.
 pub(crate) async fn wait_until_ready(server: &Server) -> EndpointResult<()> {
-    wait_for(server, |state| root_keys_with_rsa_key(state).next().map(drop)).await
+    wait_for_key(server, |state| root_keys_with_rsa_key(state).next().map(drop)).await
 }
 
-async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> EndpointResult<T> {
+async fn wait_for_key<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> EndpointResult<T> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let found = async {
         loop {

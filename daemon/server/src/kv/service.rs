@@ -1,7 +1,7 @@
 //! KV for the Consul API of any agent. The agent passes its caller's token on, and the token is checked here.
 
-use nomadd_acl::Level;
-use nomadd_model::{DataKey, KvEntry, KvOperation, KvWrite};
+use nomadd_acl::AccessLevel;
+use nomadd_model::{KvEntry, KvOperation, KvWrite, SubscriptionKey};
 use nomadd_rpc::{CallError, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse, encode};
 use nomadd_state::{State, WatchKey};
 use tokio::sync::mpsc;
@@ -26,15 +26,20 @@ pub(crate) async fn write(server: &Server, request: KvWriteRequest) -> KvWriteRe
 /// rejected.
 pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::Sender<Vec<u8>>) {
     let watched_key = request.key.clone();
-    let watched_key =
-        if request.recurse { DataKey::KvTree { prefix: watched_key } } else { DataKey::Kv { key: watched_key } };
+    let watched_key = if request.recurse {
+        SubscriptionKey::KvTree { prefix: watched_key }
+    } else {
+        SubscriptionKey::Kv { key: watched_key }
+    };
     let watcher = server.watch(
-        WatchKey::for_data_key(&watched_key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)),
+        WatchKey::for_subscription_key(&watched_key)
+            .into_iter()
+            .chain(resolve::watch_keys(&server.state(), &request.token)),
     );
     let mut sent_index_and_count = None;
     loop {
         let state = server.state();
-        let index = state.data_index(&watched_key);
+        let index = state.subscription_index(&watched_key);
         let message = read(&server, &state, &request).and_then(|entries| {
             let index_and_count = Some((index, entries.len()));
             let response = (std::mem::replace(&mut sent_index_and_count, index_and_count) != index_and_count)
@@ -65,11 +70,11 @@ pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::
 fn read(server: &Server, state: &State, request: &KvReadRequest) -> EndpointResult<Vec<KvEntry>> {
     let acl = resolve::rules_for_secret(server, state, &request.token)?;
     if request.recurse && acl.allows_any_kv() {
-        super::list(server, state, &request.key, |key| acl.allows_kv(key, Level::Read))
-    } else if acl.allows_kv(&request.key, Level::Read) {
+        super::list(server, state, &request.key, |key| acl.allows_kv(key, AccessLevel::Read))
+    } else if acl.allows_kv(&request.key, AccessLevel::Read) {
         Ok(Vec::from_iter(super::read(server, state, &request.key)?))
     } else {
-        Err(denied(Level::Read, &request.key))
+        Err(denied(AccessLevel::Read, &request.key))
     }
 }
 
@@ -77,12 +82,12 @@ fn authorize(server: &Server, token: &str, write: &KvWrite) -> EndpointResult<()
     let acl = resolve::rules_for_secret(server, &server.state(), token)?;
     let is_allowed = match write.operation {
         KvOperation::DeleteTree => acl.allows_kv_tree_write(&write.key),
-        KvOperation::Set | KvOperation::Delete => acl.allows_kv(&write.key, Level::Write),
+        KvOperation::Set | KvOperation::Delete => acl.allows_kv(&write.key, AccessLevel::Write),
     };
-    if is_allowed { Ok(()) } else { Err(denied(Level::Write, &write.key)) }
+    if is_allowed { Ok(()) } else { Err(denied(AccessLevel::Write, &write.key)) }
 }
 
-fn denied(level: Level, key: &str) -> EndpointError {
+fn denied(level: AccessLevel, key: &str) -> EndpointError {
     EndpointError::new(403, format!("Permission denied: the token needs a kv rule with policy \"{level}\" for {key:?}"))
 }
 

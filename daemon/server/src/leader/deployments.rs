@@ -15,7 +15,7 @@ use nomadd_scheduler::reconcile::classify::{has_successor, is_healthy, is_termin
 use nomadd_scheduler::reconcile::deployment::is_canarying;
 use nomadd_state::{
     AllocationDesiredTransitions, AllocationTransition, Command, DeploymentPromote, DeploymentStatusSet, Event,
-    EventKind, Payload, State, Subject,
+    EventKind, EventPayload, EventSubject, State,
 };
 use tokio::sync::broadcast;
 
@@ -40,7 +40,7 @@ pub(crate) enum Decision {
 }
 
 /// The index of the last allocation health change that was handled.
-type SeenIndex = u64;
+type HandledHealthIndex = u64;
 
 /// The minimum interval between two passes over a deployment, per allocation. A pass and the evaluation that may follow
 /// cost time in proportion to the allocations.
@@ -56,10 +56,10 @@ const MAX_THROTTLE: Duration = Duration::from_secs(1);
 fn decide(
     state: &State,
     deployment: &Deployment,
-    seen_index: SeenIndex,
+    seen_index: HandledHealthIndex,
     leader_since: Time,
     now: Time,
-) -> (Vec<Decision>, SeenIndex, Option<Time>) {
+) -> (Vec<Decision>, HandledHealthIndex, Option<Time>) {
     if !deployment.status.is_active() || deployment.status == DeploymentStatus::Paused {
         return (Vec::new(), seen_index, None);
     }
@@ -158,7 +158,7 @@ fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
     let groups = || deployment.task_groups.values().filter(|group| group.desired_canaries > 0);
     groups().any(|group| !group.promoted)
         && groups().all(|group| {
-            group.auto_promote && (group.promoted || state.healthy_canaries(group) >= group.desired_canaries)
+            group.auto_promote && (group.promoted || state.healthy_canary_count(group) >= group.desired_canaries)
         })
 }
 
@@ -178,7 +178,7 @@ fn last_connectivity_change(state: &State, deployment: &Deployment, group: &Shar
 /// The state of the watcher loop.
 #[derive(Debug, Default)]
 struct WatcherState {
-    seen_indexes: BTreeMap<DeploymentId, SeenIndex>,
+    seen_indexes: BTreeMap<DeploymentId, HandledHealthIndex>,
     /// When each deployment was last examined, on the monotonic clock.
     examined_at: BTreeMap<DeploymentId, Time>,
     /// When to examine each deployment next, on the monotonic clock.
@@ -254,10 +254,10 @@ pub(super) async fn watch(server: Server) {
 fn mark_dirty(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
     for event in events {
         match (&event.subject, &event.payload) {
-            (Subject::Deployment(id), _) => {
+            (EventSubject::Deployment(id), _) => {
                 dirty.insert(*id);
             }
-            (Subject::Allocation(_), Some(Payload::Allocation(allocation)))
+            (EventSubject::Allocation(_), Some(EventPayload::Allocation(allocation)))
                 if event.kind == EventKind::AllocationUpdated
                     && allocation.deployment_id.is_some()
                     && allocation.deployment_status.is_some() =>
@@ -270,7 +270,7 @@ fn mark_dirty(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
 }
 
 /// The minimum interval between two passes over a deployment.
-fn throttle(deployment: &Deployment) -> Duration {
+fn min_pass_interval(deployment: &Deployment) -> Duration {
     let placed: i64 = deployment.task_groups.values().map(|group| group.placed_allocs).sum();
     let groups = || deployment.task_groups.values().filter(|group| group.desired_total > 0);
     let is_rolling = groups().any(|group| group.placed_allocs < group.desired_total);
@@ -290,8 +290,11 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
         watcher.examined_at.remove(&id);
         return;
     };
-    if let Some(not_before) =
-        watcher.examined_at.get(&id).map(|last| last.plus(throttle(deployment))).filter(|not_before| *not_before > now)
+    if let Some(not_before) = watcher
+        .examined_at
+        .get(&id)
+        .map(|last| last.plus(min_pass_interval(deployment)))
+        .filter(|not_before| *not_before > now)
     {
         watcher.set_due(id, Some(not_before));
         return;
@@ -305,7 +308,7 @@ async fn examine(server: &Server, watcher: &mut WatcherState, leader_since: Time
     let with_evaluation = |decision| {
         let fails = matches!(decision, Decision::Fail(_));
         let reverts = fails && auto_revert::failed_group_has_auto_revert(&state, deployment);
-        let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::Disabled };
+        let rollback = if reverts { Rollback::for_deployment(&state, deployment) } else { Rollback::Disabled };
         (decision, new_evaluation(server, &state, deployment), rollback)
     };
     let decisions: Vec<_> = decisions.into_iter().map(with_evaluation).collect();
@@ -350,7 +353,7 @@ async fn commit_decision(
         Decision::Promote => Command::DeploymentPromote(DeploymentPromote { id, groups: Vec::new(), evaluation }),
         Decision::Evaluate => match evaluation {
             Some(evaluation) => {
-                server.evaluations().write(vec![evaluation]).await?;
+                server.evaluation_write_queue().write(vec![evaluation]).await?;
                 return Ok(());
             }
             None => return Ok(()),
@@ -362,7 +365,7 @@ async fn commit_decision(
 /// An evaluation of the job of a deployment.
 pub(crate) fn new_evaluation(server: &Server, state: &State, deployment: &Deployment) -> Option<Evaluation> {
     let job = state.job(&deployment.namespace, &deployment.job_id)?;
-    let eval = evaluation::for_job(job, Trigger::DeploymentWatcher, evaluation::new_id(&server.runtime().random));
+    let eval = evaluation::new_for_job(job, Trigger::DeploymentWatcher, evaluation::new_id(&server.runtime().random));
     let priority = if deployment.eval_priority > 0 { deployment.eval_priority } else { eval.priority };
     Some(Evaluation { deployment_id: deployment.id, priority, ..eval })
 }

@@ -12,8 +12,8 @@ use nomadd_model::{
 };
 use nomadd_scheduler::reconcile::classify::{has_successor, is_terminal, needs_reconnect};
 use nomadd_state::{
-    AllocationDesiredTransitions, AllocationTransition, ClaimPhase, Command, Event, NamespacedKey, NodeDrainSet, State,
-    Subject,
+    AllocationDesiredTransitions, AllocationTransition, ClaimPhase, Command, Event, EventSubject, NamespacedKey,
+    NodeDrainSet, State,
 };
 use tokio::sync::broadcast;
 
@@ -234,23 +234,23 @@ fn is_marked_for_migration(allocation: &Allocation) -> bool {
 struct DrainerState {
     draining: BTreeSet<NodeId>,
     /// The time of the next pass, on the monotonic clock.
-    due: Option<Time>,
+    next_pass_at: Option<Time>,
 }
 
 impl DrainerState {
     fn new(state: &State, now: Time) -> Self {
         let draining = state.nodes().filter(|node| node.drain_strategy.is_some()).map(|node| node.id).collect();
-        Self { draining, due: Some(now) }
+        Self { draining, next_pass_at: Some(now) }
     }
 
     fn schedule(&mut self, time: Time) {
-        self.due = Some(self.due.map_or(time, |due| due.min(time)));
+        self.next_pass_at = Some(self.next_pass_at.map_or(time, |due| due.min(time)));
     }
 
     fn apply_events(&mut self, state: &State, events: &[Event], now: Time) {
         for event in events {
             match &event.subject {
-                Subject::Node(id) => {
+                EventSubject::Node(id) => {
                     if state.node(*id).is_some_and(|node| node.drain_strategy.is_some()) {
                         self.draining.insert(*id);
                         self.schedule(now);
@@ -258,14 +258,14 @@ impl DrainerState {
                         self.draining.remove(id);
                     }
                 }
-                Subject::DeletedNode(node) => {
+                EventSubject::DeletedNode(node) => {
                     self.draining.remove(&node.id);
                 }
-                Subject::Allocation(_)
-                | Subject::Deployment(_)
-                | Subject::Job(_)
-                | Subject::DeletedJob(_)
-                | Subject::CsiVolume(_)
+                EventSubject::Allocation(_)
+                | EventSubject::Deployment(_)
+                | EventSubject::Job(_)
+                | EventSubject::DeletedJob(_)
+                | EventSubject::CsiVolume(_)
                     if !self.draining.is_empty() =>
                 {
                     self.schedule(now.plus(DEBOUNCE));
@@ -283,10 +283,10 @@ pub(super) async fn watch(server: Server) {
         let mut state_replaced = server.watch_state_replaced();
         let mut drainer = DrainerState::new(&server.state(), server.monotonic_now());
         loop {
-            if drainer.due.is_some_and(|due| due <= server.monotonic_now()) {
-                drainer.due = examine(&server, &drainer.draining).await;
+            if drainer.next_pass_at.is_some_and(|due| due <= server.monotonic_now()) {
+                drainer.next_pass_at = run_pass(&server, &drainer.draining).await;
             }
-            let wait = drainer.due.map_or(Duration::from_secs(3600), |due| due.since(server.monotonic_now()));
+            let wait = drainer.next_pass_at.map_or(Duration::from_secs(3600), |due| due.since(server.monotonic_now()));
             tokio::select! {
                 batch = events.recv() => match batch {
                     Ok(batch) => {
@@ -306,7 +306,7 @@ pub(super) async fn watch(server: Server) {
 }
 
 /// Runs one pass, and returns the time of the next on the monotonic clock.
-async fn examine(server: &Server, draining: &BTreeSet<NodeId>) -> Option<Time> {
+async fn run_pass(server: &Server, draining: &BTreeSet<NodeId>) -> Option<Time> {
     if draining.is_empty() {
         return None;
     }
@@ -368,7 +368,7 @@ fn migration_command(server: &Server, state: &State, ids: &[AllocationId]) -> Al
         let key = NamespacedKey::new(&allocation.namespace, &allocation.job_id);
         if let Some(job) = state.job(&key.namespace, &key.id) {
             let new_evaluation =
-                || evaluation::for_job(job, Trigger::NodeDrain, evaluation::new_id(&server.runtime().random));
+                || evaluation::new_for_job(job, Trigger::NodeDrain, evaluation::new_id(&server.runtime().random));
             evaluations.entry(key).or_insert_with(new_evaluation);
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nomadd_model::{Eligibility, EvaluationStatus, Node, NodeId, NodeStatus, SharedStr};
-use nomadd_state::{Event, EventKind, Payload, State, Subject, Table};
+use nomadd_state::{Event, EventKind, EventPayload, EventSubject, State, Table};
 use tokio::sync::broadcast;
 
 use crate::queue::BrokerState;
@@ -18,7 +18,7 @@ use crate::server::Server;
 pub(super) async fn watch(server: Server) {
     // Subscribe first. A change applied in between is enqueued twice, which is harmless.
     let mut events = server.raft().events();
-    restore(&server);
+    restore_queue(&server);
     loop {
         match events.recv().await {
             Ok(batch) => apply_events(&server, batch.index, &batch.events),
@@ -47,7 +47,7 @@ fn is_open(status: EvaluationStatus) -> bool {
 }
 
 /// Fills the queue with the open evaluations of the state.
-pub(super) fn restore(server: &Server) {
+pub(super) fn restore_queue(server: &Server) {
     let state = server.state();
     let broker_state =
         if state.scheduler_configuration().pause_eval_broker { BrokerState::Paused } else { BrokerState::Running };
@@ -94,18 +94,18 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
     let mut volumes_changed = false;
     for event in events {
         match &event.subject {
-            Subject::Evaluation(id) => {
+            EventSubject::Evaluation(id) => {
                 if let Some(evaluation) = state.evaluation(*id) {
                     server.eval_queue().enqueue(Arc::clone(evaluation));
                 }
             }
-            Subject::Node(id) => {
+            EventSubject::Node(id) => {
                 changed_nodes.insert(*id);
             }
-            Subject::CsiVolume(_) | Subject::HostVolume(_) => volumes_changed = true,
+            EventSubject::CsiVolume(_) | EventSubject::HostVolume(_) => volumes_changed = true,
             // A terminal allocation frees capacity on its node.
-            Subject::Allocation(_) if event.kind == EventKind::AllocationUpdated => {
-                if let Some(Payload::Allocation(allocation)) = &event.payload
+            EventSubject::Allocation(_) if event.kind == EventKind::AllocationUpdated => {
+                if let Some(EventPayload::Allocation(allocation)) = &event.payload
                     && allocation.client_status.is_terminal()
                 {
                     freed_nodes.insert(allocation.node_id);
@@ -114,7 +114,7 @@ fn apply_events(server: &Server, index: u64, events: &[Event]) {
             _ => {}
         }
     }
-    if volumes_changed && server.eval_queue().stats().blocked.blocked > 0 {
+    if volumes_changed && server.eval_queue().stats().blocked.total > 0 {
         unblock_all(server, &state);
     } else if volumes_changed {
         // Any node wakes the evaluations that wait for a volume, and one that is about to block must not miss this

@@ -24,9 +24,9 @@ pub(super) fn update_gauges(server: &Server) {
         ("nomad.nomad.broker.total_pending", stats.broker.pending),
         ("nomad.nomad.broker.total_waiting", stats.broker.delayed),
         ("nomad.nomad.broker.total_cancelable", stats.cancelable),
-        ("nomad.nomad.blocked_evals.total_blocked", stats.blocked.blocked),
+        ("nomad.nomad.blocked_evals.total_blocked", stats.blocked.total),
         ("nomad.nomad.blocked_evals.total_escaped", stats.blocked.escaped),
-        ("nomad.nomad.plan.queue_depth", server.plans().depth()),
+        ("nomad.nomad.plan.queue_depth", server.plan_queue().depth()),
         ("nomad.nomad.heartbeat.active", active_heartbeats),
     ] {
         metrics::gauge!(name).set(value as f64);

@@ -16,7 +16,7 @@ use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// The maximum number of objects deleted in one Raft log entry.
-const MAX_DELETES_PER_ENTRY: usize = 2048;
+const MAX_DELETES_PER_COMMAND: usize = 2048;
 
 /// For each kind of object, the time before which it must have last changed to be collected.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +79,7 @@ pub(super) async fn run_periodically(server: Server) {
 }
 
 /// Collects everything once.
-pub(crate) async fn collect(server: &Server, age_policy: AgePolicy) -> EndpointResult<()> {
+pub(crate) async fn collect_all_garbage(server: &Server, age_policy: AgePolicy) -> EndpointResult<()> {
     collect_selected(server, age_policy, true, true).await
 }
 
@@ -122,8 +122,8 @@ async fn collect_selected(
     if collect_others {
         let age = if age_policy == AgePolicy::Any { 0 } else { server.config().acl.token_gc_age.0 };
         let (cutoff, is_authoritative) =
-            (Time(cutoffs.now.0.saturating_sub(age)), acl::upstream_region(server).is_none());
-        for command in acl::expiry::expired_deletions(&server.state(), cutoff, cutoffs.now, is_authoritative) {
+            (Time(cutoffs.now.0.saturating_sub(age)), acl::remote_authoritative_region(server).is_none());
+        for command in acl::expiry::expired_token_deletions(&server.state(), cutoff, cutoffs.now, is_authoritative) {
             server.commit(command).await?;
         }
     }

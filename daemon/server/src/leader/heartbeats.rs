@@ -53,11 +53,11 @@ pub(super) async fn watch(server: Server) {
 /// node down and evaluating the allocations that were placed there meanwhile.
 pub(super) async fn evaluate_down_nodes(server: Server) {
     loop {
-        let evaluations = evaluation::for_down_nodes(&server.state(), &server.runtime().random);
+        let evaluations = evaluation::new_for_down_nodes(&server.state(), &server.runtime().random);
         if evaluations.is_empty() {
             return;
         }
-        let Err(error) = server.evaluations().write(evaluations).await else { return };
+        let Err(error) = server.evaluation_write_queue().write(evaluations).await else { return };
         tracing::warn!(%error, "failed to create evaluations for allocations on down nodes; retrying");
         tokio::time::sleep(MAX_SLEEP.to_std()).await;
     }
@@ -185,13 +185,13 @@ async fn mark_unresponsive(server: &Server, id: NodeId) -> crate::error::Endpoin
         return Ok(());
     };
     let started = std::time::Instant::now();
-    let result = invalidate(server, &state, node).await;
+    let result = commit_unresponsive_status(server, &state, node).await;
     metrics::histogram!("nomad.nomad.heartbeat.invalidate").record(started.elapsed().as_secs_f64() * 1e3);
     result
 }
 
 /// Commits the new status of an unresponsive node.
-async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error::EndpointResult<()> {
+async fn commit_unresponsive_status(server: &Server, state: &State, node: &Node) -> crate::error::EndpointResult<()> {
     let (id, now) = (node.id, server.now());
     let status = unresponsive_status(state, id, now);
     let grace = server.config().heartbeats.grace;

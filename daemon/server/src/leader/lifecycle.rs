@@ -10,7 +10,7 @@ use nomadd_runtime::{TaskKind, Tasks};
 use nomadd_state::{AutopilotConfigurationSet, ClusterIdSet, Command, SchedulerConfigurationSet};
 
 use super::{deployments, drain, enqueue, feature_gate, gauges, gc, heartbeats, outbox, periodic};
-use crate::autopilot::Settings;
+use crate::autopilot::AutopilotSettings;
 use crate::config::default_scheduler_configuration;
 use crate::error::EndpointResult;
 use crate::keyring;
@@ -54,7 +54,7 @@ async fn revoke_leadership(server: &Server, leader_tasks: &Tasks) {
 async fn establish_leadership(server: &Server) -> Tasks {
     let leader_tasks = server.new_leader_tasks();
     server.record_leader_seen();
-    server.update_single_server_flag();
+    server.update_cluster_mode();
     while let Err(error) = initialize_cluster(server).await {
         if !server.is_leader_or_transferring() {
             return leader_tasks;
@@ -81,7 +81,7 @@ async fn establish_leadership(server: &Server) -> Tasks {
     loops.start("leader-gauges", gauges::emit);
     loops.start("root-key-rekey", keyring::rekey::run);
     loops.start("identity-signing-key", keyring::signing_key::run);
-    if server.config().acl.enabled && acl::upstream_region(server).is_some() {
+    if server.config().acl.enabled && acl::remote_authoritative_region(server).is_some() {
         loops.start("acl-replication", acl::replication::replication_loop);
     }
     loops.start("variable-lock-expiry", variables::locks::release_expired_locks);
@@ -107,10 +107,10 @@ impl LoopSpawner<'_> {
 
 /// Rebuilds everything derived from the state after a snapshot restore. The in-memory part is rebuilt even if the
 /// following writes fail.
-pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::SavedKeys) -> EndpointResult<()> {
+pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::KeysBeforeRestore) -> EndpointResult<()> {
     // Do this first, or workers would commit plans for the old state into the new one.
     if server.is_leader_or_transferring() {
-        enqueue::restore(server);
+        enqueue::restore_queue(server);
         let (index, now) = (server.state().index(), server.monotonic_now());
         // Restored nodes get time to reconnect, as after a period without a leader.
         server.outage_tracker().end_outage(index, now);
@@ -155,7 +155,7 @@ fn warn_of_ignored_defaults(server: &Server) {
             "server.default_scheduler_config differs from the cluster's scheduler configuration and applies to a new cluster only; use 'nomadctl operator scheduler set-config'"
         );
     }
-    if config.autopilot != Settings::default() && config.autopilot != server.autopilot_settings() {
+    if config.autopilot != AutopilotSettings::default() && config.autopilot != server.autopilot_settings() {
         tracing::warn!(
             "the autopilot block differs from the cluster's Autopilot configuration and applies to a new cluster only; use 'nomadctl operator autopilot set-config'"
         );
@@ -221,7 +221,7 @@ mod tests {
 
     #[tokio::test]
     async fn leader_gauges_are_reset_when_leadership_is_lost() {
-        let (_directory, server) = testing::open_server(|log, _| log.bootstrap = Bootstrap::Wait).await;
+        let (_directory, server) = testing::open_server(|raft_config, _| raft_config.bootstrap = Bootstrap::Wait).await;
         let gauge = HeartbeatGauge::default();
         let _recorder = metrics::set_default_local_recorder(&gauge);
         server.record_heartbeat(NodeId([1; 16]));

@@ -19,17 +19,17 @@ pub(super) async fn run(server: Server) {
         let entries = server.eval_queue().take_outbox().await;
         // The broker has dropped them while they are not yet terminal in the state, so they are stuck until this commit
         // succeeds.
-        while let Err(error) = write_once(&server, &entries).await {
+        while let Err(error) = commit_entries(&server, &entries).await {
             tracing::warn!(%error, "failed to commit canceled or failed evaluations; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-async fn write_once(server: &Server, entries: &[OutboxEntry]) -> EndpointResult<()> {
+async fn commit_entries(server: &Server, entries: &[OutboxEntry]) -> EndpointResult<()> {
     // Commit in chunks, because an oversized Raft log entry would be rejected on every retry.
     for chunk in status_updates(server, entries).chunks(1024) {
-        server.evaluations().write(chunk.to_vec()).await?;
+        server.evaluation_write_queue().write(chunk.to_vec()).await?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nomadd_model::Time;
 use nomadd_raft::AppliedEntry;
-use nomadd_state::{ChildOutcome, Command, NamespacedKey, PeriodicLaunch, Response, State, Subject};
+use nomadd_state::{ChildOutcome, Command, EventSubject, NamespacedKey, PeriodicLaunch, Response, State};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::error::EndpointResult;
@@ -38,7 +38,7 @@ pub(super) async fn run(server: Server) {
             // A loop that is always behind with its launches must still learn of new jobs.
             for _ in 0..events.len() {
                 match events.try_recv() {
-                    Ok(applied) => apply_entry(&mut timers, &server.state(), &applied),
+                    Ok(applied) => update_timers_from_entry(&mut timers, &server.state(), &applied),
                     Err(_) => {
                         events = events.resubscribe();
                         rescan(&mut timers, &server.state());
@@ -52,7 +52,7 @@ pub(super) async fn run(server: Server) {
         tokio::select! {
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             received = events.recv() => match received {
-                Ok(applied) => apply_entry(&mut timers, &server.state(), &applied),
+                Ok(applied) => update_timers_from_entry(&mut timers, &server.state(), &applied),
                 Err(RecvError::Lagged(_)) => rescan(&mut timers, &server.state()),
                 Err(RecvError::Closed) => return,
             },
@@ -89,15 +89,15 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(NamespacedKey, T
     Ok(())
 }
 
-fn apply_entry(timers: &mut Timers, state: &State, applied: &AppliedEntry) {
+fn update_timers_from_entry(timers: &mut Timers, state: &State, applied: &AppliedEntry) {
     if applied.state_replaced {
         *timers = Timers::default();
         return rescan(timers, state);
     }
     for event in applied.events.iter() {
         match &event.subject {
-            Subject::Job(key) => refresh_timer(timers, state, key, Time::default()),
-            Subject::DeletedJob(job) if job.periodic.is_some() => {
+            EventSubject::Job(key) => refresh_timer(timers, state, key, Time::default()),
+            EventSubject::DeletedJob(job) if job.periodic.is_some() => {
                 refresh_timer(timers, state, &NamespacedKey::new(&job.namespace, &job.id), Time::default());
             }
             _ => {}

@@ -56,8 +56,8 @@ const REPROBE_INTERVAL: Duration = Duration::from_secs(2);
 enum Phase {
     /// The agent closed its stream, and its grace period lasts until this time.
     StreamClosed { until: Time },
-    /// To be probed at `from`. `grace_elapsed` is whether the grace period has elapsed by then.
-    ProbeScheduled { from: Time, grace_elapsed: bool },
+    /// To be probed at `due_at`. `grace_elapsed` is whether the grace period has elapsed by then.
+    ProbeScheduled { due_at: Time, grace_elapsed: bool },
     /// A probe is in progress.
     Probing { grace_elapsed: bool },
     /// Dead, and waiting for the rate limit.
@@ -80,7 +80,7 @@ impl Suspects {
     /// Records a server's report. `grace_period` is how long to wait for a node that may be restarting.
     pub fn report(&mut self, id: NodeId, reason: SuspectReason, grace_period: Duration, now: Time) {
         let phase = match reason {
-            SuspectReason::MissedKeepalives => Phase::ProbeScheduled { from: now, grace_elapsed: false },
+            SuspectReason::MissedKeepalives => Phase::ProbeScheduled { due_at: now, grace_elapsed: false },
             SuspectReason::StreamClosed => Phase::StreamClosed { until: now.plus(grace_period) },
         };
         // Servers repeat their reports, so an existing phase is not restarted. The exception is a node that moved to
@@ -105,10 +105,10 @@ impl Suspects {
     pub fn start_due_probes(&mut self, limit: usize, now: Time) -> Vec<NodeId> {
         let due = self.phases.iter().filter_map(|(id, phase)| match *phase {
             Phase::StreamClosed { until } => Some((until, *id, true)),
-            Phase::ProbeScheduled { from, grace_elapsed } => Some((from, *id, grace_elapsed)),
+            Phase::ProbeScheduled { due_at, grace_elapsed } => Some((due_at, *id, grace_elapsed)),
             Phase::Probing { .. } | Phase::Dead => None,
         });
-        let mut due: Vec<_> = due.filter(|(from, ..)| *from <= now).collect();
+        let mut due: Vec<_> = due.filter(|(due_at, ..)| *due_at <= now).collect();
         due.sort_unstable();
         due.truncate(limit.saturating_sub(self.probes_in_flight));
         self.probes_in_flight += due.len();
@@ -130,10 +130,10 @@ impl Suspects {
             // An agent that accepts connections may be slow or suspended, so heartbeat expiry decides.
             (ProbeResult::Accepted, _) => {
                 self.phases
-                    .insert(id, Phase::ProbeScheduled { from: now.plus(REPROBE_INTERVAL), grace_elapsed: false });
+                    .insert(id, Phase::ProbeScheduled { due_at: now.plus(REPROBE_INTERVAL), grace_elapsed: false });
             }
             (ProbeResult::Refused, false) => {
-                self.phases.insert(id, Phase::ProbeScheduled { from: now.plus(grace_period), grace_elapsed: true });
+                self.phases.insert(id, Phase::ProbeScheduled { due_at: now.plus(grace_period), grace_elapsed: true });
             }
         }
     }
@@ -187,7 +187,7 @@ impl Suspects {
     /// Postpones every deadline after this process was stalled.
     pub fn postpone_deadlines(&mut self, delay: Duration) {
         for phase in self.phases.values_mut() {
-            if let Phase::ProbeScheduled { from: deadline, .. } | Phase::StreamClosed { until: deadline } = phase {
+            if let Phase::ProbeScheduled { due_at: deadline, .. } | Phase::StreamClosed { until: deadline } = phase {
                 *deadline = deadline.plus(delay);
             }
         }

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nomadd_gossip::hosts::{
-    ADDRESS_ATTRIBUTE, ADDRESS_TAG, NodeCredentials, PoolCredentials, ServerPush, ServerRecord, WitnessReport,
-    role_name, status_name,
+    ADDRESS_ATTRIBUTE, HOST_POOL_ADDRESS_TAG, NodeCredentials, PoolCredentials, ServerPush, ServerRecord,
+    WitnessReport, role_name, status_name,
 };
 use nomadd_gossip::{Keyring, Member, Status};
 use nomadd_model::{Bytes, Host, Node, NodeId, NodeStatus, SecretId};
@@ -37,7 +37,7 @@ pub fn refresh_credentials(server: &Server) -> PoolCredentials {
         .and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok());
     let verify_keys = key_pair.iter().map(|key_pair| Bytes(key_pair.public_key().as_ref().to_vec())).collect();
     let (config, id) = (server.config(), server.raft().id().to_string());
-    let record = gossip.and_then(|gossip| host_pool_address(&gossip.local())).and_then(|address| {
+    let record = gossip.and_then(|gossip| host_pool_address(&gossip.local_member())).and_then(|address| {
         let sign = |message: &[u8]| Some(key_pair.as_ref()?.sign(message).as_ref().to_vec());
         ServerRecord::signed(&config.region, &id, address, &config.rpc_address, sign)
     });
@@ -74,7 +74,7 @@ pub fn list(server: &Server) -> Vec<Host> {
         Host {
             id: tag("id"),
             name: member.name.strip_suffix(&suffix).unwrap_or(&member.name).to_owned(),
-            address: tag(ADDRESS_TAG),
+            address: tag(HOST_POOL_ADDRESS_TAG),
             role: role_name(true, false).to_owned(),
             status: status_name(member.status).to_owned(),
             datacenter: tag("dc"),
@@ -174,7 +174,7 @@ fn servers_of_region(server: &Server) -> Vec<Member> {
 }
 
 fn host_pool_address(member: &Member) -> Option<SocketAddr> {
-    member.tags.get(ADDRESS_TAG)?.parse().ok()
+    member.tags.get(HOST_POOL_ADDRESS_TAG)?.parse().ok()
 }
 
 fn is_lost(node: &Node) -> bool {

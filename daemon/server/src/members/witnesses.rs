@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, ProbeResult, ServerPush, WitnessRequest};
+use nomadd_gossip::hosts::{PoolCredentials, Probe, ProbeResult, ServerPush, WitnessObservation, WitnessRequest};
 use nomadd_model::NodeId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, Reachability, encode};
@@ -95,7 +95,7 @@ impl Witnesses {
     fn send_probes(
         &self,
         request: &WitnessRequest,
-        start: usize,
+        random_offset: usize,
     ) -> Vec<(NodeId, oneshot::Receiver<Option<ProbeResult>>)> {
         let mut inner = self.lock();
         let Inner { subscribers, last_probe_id, pending, .. } = &mut *inner;
@@ -103,7 +103,7 @@ impl Witnesses {
         let candidates: Vec<_> = match &request.witnesses {
             Some(named) => named.iter().filter_map(|node| subscribers.get_key_value(node)).collect(),
             None => {
-                let rotated = subscribers.iter().cycle().skip(start % subscribers.len().max(1));
+                let rotated = subscribers.iter().cycle().skip(random_offset % subscribers.len().max(1));
                 rotated.take(subscribers.len().min(MAX_WITNESSES + 1)).collect()
             }
         };
@@ -177,23 +177,27 @@ pub(crate) async fn confirm_unreachable(server: &Server, target: NodeId) -> bool
 }
 
 /// Requests a probe from the witnesses that are connected to this server.
-pub(super) async fn query_local_witnesses(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
+pub(super) async fn query_local_witnesses(server: &Server, request: &WitnessRequest) -> Vec<WitnessObservation> {
     let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP_TIMEOUT;
     let mut observations = Vec::new();
     for (witness, report) in server.witnesses().send_probes(request, server.runtime().random.next_u64() as usize) {
         if let Ok(Ok(Some(result))) = timeout_at(deadline, report).await {
-            observations.push(Observation { witness, result });
+            observations.push(WitnessObservation { witness, result });
         }
     }
     observations
 }
 
-async fn query_all_witnesses(server: &Server, request: WitnessRequest) -> Vec<Observation> {
+async fn query_all_witnesses(server: &Server, request: WitnessRequest) -> Vec<WitnessObservation> {
     let relay_timeout = Duration::from_millis(request.probe.timeout_ms.into()) + 2 * HOP_TIMEOUT;
     let relay = |peer: Peer| {
         let (connection, request) = (server.dial(&peer.address).ok()?, request.clone());
         Some(server.runtime().tasks.spawn(TaskKind::Request, async move {
-            with_timeout(relay_timeout, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
+            with_timeout(
+                relay_timeout,
+                call::<_, Vec<WitnessObservation>>(&*connection, Method::WitnessRelay, &request),
+            )
+            .await
         }))
     };
     let relays: Vec<_> = server.peer_servers().into_iter().take(MAX_SERVERS).filter_map(relay).collect();
@@ -207,7 +211,7 @@ async fn query_all_witnesses(server: &Server, request: WitnessRequest) -> Vec<Ob
 }
 
 /// One response outweighs any number of failed probes, and the absence of reports proves nothing.
-fn is_unreachable(observations: &[Observation]) -> bool {
+fn is_unreachable(observations: &[WitnessObservation]) -> bool {
     !observations.is_empty() && observations.iter().all(|observation| observation.result == ProbeResult::NoResponse)
 }
 
@@ -227,7 +231,9 @@ mod tests {
     #[test]
     fn a_host_is_unreachable_only_if_all_reported_probes_time_out() {
         let unreachable_with = |results: &[ProbeResult]| {
-            is_unreachable(&results.iter().map(|&result| Observation { witness: WITNESS, result }).collect::<Vec<_>>())
+            is_unreachable(
+                &results.iter().map(|&result| WitnessObservation { witness: WITNESS, result }).collect::<Vec<_>>(),
+            )
         };
         assert!(
             unreachable_with(&[ProbeResult::NoResponse])

@@ -6,9 +6,9 @@ use nomadd_state::{Command, NodeEventEntry, NodeEvents, Response};
 use crate::batch::BatchWriter;
 
 /// Writes node events. The `Metadata` of a batch is its number of items.
-pub(crate) struct NodeEventBatch;
+pub(crate) struct NodeEventWriter;
 
-impl BatchWriter for NodeEventBatch {
+impl BatchWriter for NodeEventWriter {
     /// The events of one node.
     type Item = Vec<NodeEventEntry>;
     /// The index at which they were committed.

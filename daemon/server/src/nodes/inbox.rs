@@ -31,7 +31,7 @@ pub(crate) struct Inboxes {
     by_node: Mutex<BTreeMap<NodeId, Vec<Arc<Inbox>>>>,
     rate: Mutex<MessageRate>,
     next_id: AtomicU64,
-    jobs: EncodedJobs,
+    encoded_jobs: EncodedJobs,
     scan_permits: Semaphore,
 }
 
@@ -43,7 +43,7 @@ impl Default for Inboxes {
             by_node: Mutex::default(),
             rate: Mutex::default(),
             next_id: AtomicU64::default(),
-            jobs: EncodedJobs::default(),
+            encoded_jobs: EncodedJobs::default(),
             scan_permits: Semaphore::new((cores / 2).max(1)),
         }
     }
@@ -56,9 +56,9 @@ struct MessageRate {
     /// Messages built in this second.
     messages: u64,
     /// Inbox deliveries in this second, which is the number of messages there would be without coalescing.
-    changes: u64,
+    deliveries: u64,
     /// Inbox deliveries in the previous second.
-    previous_changes: u64,
+    previous_deliveries: u64,
 }
 
 /// The changes that a subscription has not read yet.
@@ -135,8 +135,8 @@ impl Inboxes {
     }
 
     /// The cache of encoded jobs.
-    pub(crate) fn jobs(&self) -> &EncodedJobs {
-        &self.jobs
+    pub(crate) fn encoded_jobs(&self) -> &EncodedJobs {
+        &self.encoded_jobs
     }
 
     /// Waits for a permit to scan all allocations of a node.
@@ -166,7 +166,7 @@ impl Inboxes {
                 changes += 1;
             }
         }
-        self.rate().changes += changes;
+        self.rate().deliveries += changes;
     }
 
     fn request_rescan(&self) {
@@ -186,11 +186,11 @@ impl Inboxes {
         let second = now.unix_nanos() / 1_000_000_000;
         let mut rate = self.rate();
         if rate.second != second {
-            let previous_changes = if second == rate.second + 1 { rate.changes } else { 0 };
-            *rate = MessageRate { second, previous_changes, ..MessageRate::default() };
+            let previous_deliveries = if second == rate.second + 1 { rate.deliveries } else { 0 };
+            *rate = MessageRate { second, previous_deliveries, ..MessageRate::default() };
         }
         rate.messages += 1;
-        if rate.messages.max(rate.previous_changes) > MAX_UNDELAYED_PER_SECOND {
+        if rate.messages.max(rate.previous_deliveries) > MAX_UNDELAYED_PER_SECOND {
             COALESCE_DELAY
         } else {
             Duration::ZERO

@@ -36,7 +36,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_PROBE_BACKOFF: Duration = Duration::from_secs(3);
 const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(300);
 /// How long to wait for a connection to close after its control stream has ended.
-const LINK_END_TIMEOUT: Duration = Duration::from_millis(500);
+const LINK_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reports nodes that miss their keepalives. Never returns.
 pub(crate) async fn watch(server: Server) {
@@ -47,10 +47,10 @@ pub(crate) async fn watch(server: Server) {
         let sleep_started = tokio::time::Instant::now();
         tokio::time::sleep(POLL_INTERVAL).await;
         if sleep_started.elapsed() > STALL_THRESHOLD {
-            server.streams().record_stall();
+            server.control_streams().record_stall();
             continue;
         }
-        let unresponsive_nodes = server.streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL);
+        let unresponsive_nodes = server.control_streams().take_unresponsive_nodes(MAX_REPORTS_PER_POLL);
         if unresponsive_nodes.is_empty() {
             continue;
         }
@@ -59,10 +59,10 @@ pub(crate) async fn watch(server: Server) {
         for unresponsive in unresponsive_nodes {
             let is_lost = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
             if state.node(unresponsive.node).is_none_or(|node| is_lost(node.status)) {
-                server.streams().forget(unresponsive.node);
+                server.control_streams().forget(unresponsive.node);
                 continue;
             }
-            tracing::debug!(node = %unresponsive.node, idle_time = ?unresponsive.idle_time, end = ?unresponsive.end, "node missed its keepalives");
+            tracing::debug!(node = %unresponsive.node, idle_time = ?unresponsive.idle_time, end = ?unresponsive.close_reason, "node missed its keepalives");
             let request = NodeUnresponsiveRequest {
                 node_id: unresponsive.node,
                 last_contact: server
@@ -71,11 +71,11 @@ pub(crate) async fn watch(server: Server) {
                 // `closed` gives the node a grace period. If the node's HTTP port is unreachable from here, a slow
                 // agent looks like a dead host. It then gets the grace period, unless the hosts that could reach its
                 // gossip port (its observers, see `witnesses`) cannot reach it either.
-                closed: unresponsive.end == Some(LinkCloseReason::Closed)
-                    || !server.streams().is_reachable(unresponsive.node),
+                closed: unresponsive.close_reason == Some(LinkCloseReason::Closed)
+                    || !server.control_streams().is_reachable(unresponsive.node),
             };
             if request.closed
-                && unresponsive.end != Some(LinkCloseReason::Closed)
+                && unresponsive.close_reason != Some(LinkCloseReason::Closed)
                 && server.witnesses().has_observers(unresponsive.node)
             {
                 let (server, confirmed) =
@@ -112,7 +112,7 @@ pub(crate) async fn watch_unconnected(server: Server) {
         let unconnected = unconnected_nodes(&server).await.unwrap_or_default();
         // Require two scans in a row, because a node may just be moving to another server.
         for node_id in previous.intersection(&unconnected).copied() {
-            let closed = !server.streams().is_reachable(node_id);
+            let closed = !server.control_streams().is_reachable(node_id);
             mark_suspect(&server, &NodeUnresponsiveRequest { node_id, closed, ..NodeUnresponsiveRequest::default() });
         }
         previous = unconnected;
@@ -126,7 +126,7 @@ async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     let is_in_contact =
         |peer: &PeerHealth| peer.id != local_id && peer.last_contact.is_some_and(|elapsed| elapsed < CONTACT_TIMEOUT);
     let grace_index = server.outage_grace_index();
-    let mut connected: BTreeSet<NodeId> = server.streams().live_nodes().into_iter().collect();
+    let mut connected: BTreeSet<NodeId> = server.control_streams().live_nodes().into_iter().collect();
     for peer in server.raft().peer_health().into_iter().filter(is_in_contact) {
         let connection = server.dial(&peer.server.address).ok()?;
         let request = NodeConnectionRequest {
@@ -158,7 +158,7 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
         let address = server.state().node(node).map(|node| node.http_addr.clone()).unwrap_or_default();
         let probed = tokio::time::timeout(probe::MIN_PROBE_TIMEOUT, server.probe(&address)).await;
         let reachability = probed.unwrap_or(Reachability::Unresponsive);
-        server.streams().set_reachability(node, reachability);
+        server.control_streams().set_reachability(node, reachability);
         if reachability == Reachability::Responsive || address.is_empty() {
             return;
         }
@@ -170,13 +170,13 @@ pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
 
 /// Handles the end of a node's control stream.
 pub(crate) async fn handle_stream_end(server: &Server, node: NodeId, stream_id: u64, link: Link) {
-    if !server.streams().close(node, stream_id) {
+    if !server.control_streams().close(node, stream_id) {
         return;
     }
     // If the connection stays open, the node has only closed the stream to move to another server.
-    if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.wait_for_close()).await {
-        let idle_time = if end == LinkCloseReason::Unresponsive { link.idle_time() } else { Duration::ZERO };
-        server.streams().record_disconnect(node, end, idle_time);
+    if let Ok(close_reason) = tokio::time::timeout(LINK_CLOSE_TIMEOUT, link.wait_for_close()).await {
+        let idle_time = if close_reason == LinkCloseReason::Unresponsive { link.idle_time() } else { Duration::ZERO };
+        server.control_streams().record_disconnect(node, close_reason, idle_time);
     }
 }
 
@@ -235,7 +235,7 @@ mod tests {
             server.raft().propose(Command::NodeRegister(register)).await.unwrap();
             // An unreachable host is probed indefinitely.
             drop(tokio::time::timeout(MIN_PROBE_BACKOFF, probe_reachability(&server, NodeId(id))).await);
-            assert_eq!(server.streams().is_reachable(NodeId(id)), is_reachable, "{address}");
+            assert_eq!(server.control_streams().is_reachable(NodeId(id)), is_reachable, "{address}");
         }
     }
 }

@@ -32,7 +32,7 @@ const MAX_PEERS: usize = 8;
 
 /// Probes a node from all servers. The most favorable result is returned.
 pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
-    if server.streams().is_live(id) {
+    if server.control_streams().is_live(id) {
         return ProbeResult::Connected;
     }
     let address: SharedStr =
@@ -77,7 +77,7 @@ pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     }
     match best {
         // The node may have reconnected during the probe.
-        _ if server.streams().is_live(id) => ProbeResult::Connected,
+        _ if server.control_streams().is_live(id) => ProbeResult::Connected,
         ProbeResult::Accepted if shares_address(&server.state(), id) => ProbeResult::Refused,
         best => best,
     }
@@ -97,7 +97,7 @@ fn shares_address(state: &State, id: NodeId) -> bool {
 /// With `list_all`, the response lists every node with a live stream instead (`connected_nodes`), and `has_node_list`
 /// marks that list as complete. That request also carries the leader's `reconnect_grace_index`: nodes last modified up
 /// to it may still be returning from an outage (a period without a leader).
-pub(crate) async fn handle_peer_query(
+pub(crate) async fn handle_node_connection_query(
     server: &Server,
     request: NodeConnectionRequest,
 ) -> Result<NodeConnectionResponse, RpcError> {
@@ -105,14 +105,14 @@ pub(crate) async fn handle_peer_query(
     if list_all {
         server.outage_tracker().end_outage(grace_index, server.monotonic_now());
         return Ok(NodeConnectionResponse {
-            connected_nodes: server.streams().live_nodes(),
+            connected_nodes: server.control_streams().live_nodes(),
             has_node_list: true,
             ..NodeConnectionResponse::default()
         });
     }
     let respond = |reachability: &str| {
-        let idle_time = server.streams().idle_time(node_id);
-        let unresponsive_since = match idle_time.filter(|_| !server.streams().is_live(node_id)) {
+        let idle_time = server.control_streams().idle_time(node_id);
+        let unresponsive_since = match idle_time.filter(|_| !server.control_streams().is_live(node_id)) {
             Some(idle_time) => {
                 server.now().plus(nomadd_model::Duration(-i64::try_from(idle_time.as_nanos()).unwrap_or(1)))
             }
@@ -125,7 +125,7 @@ pub(crate) async fn handle_peer_query(
             ..NodeConnectionResponse::default()
         }
     };
-    if probe_address.is_empty() || server.streams().is_live(node_id) {
+    if probe_address.is_empty() || server.control_streams().is_live(node_id) {
         return Ok(respond(""));
     }
     Ok(respond(match probe_host(server, &probe_address).await {

@@ -100,7 +100,7 @@ impl Service for NodeService {
                     self.0.await_command_set(CommandSet::SECOND).await;
                 }
                 let CommittedReport { index, services_omitted } =
-                    self.0.client_updates().write(report).await.map_err(rpc_error)?;
+                    self.0.client_update_queue().write(report).await.map_err(rpc_error)?;
                 if has_reconnected {
                     // Only after the commit, or finished work would run again because the node became ready first.
                     Box::pin(registration::mark_ready(&self.0, node_id)).await;
@@ -147,12 +147,19 @@ impl Service for NodeService {
         }
         let NodeAllocationsRequest { node_id, secret, deduplicate_jobs, address, known_allocations } = decode(request)?;
         // A lagging or partitioned server could make a node run allocations that were stopped long ago.
-        self.0.catch_up().await?;
+        self.0.wait_for_read_index().await?;
         self.authenticate(node_id, SecretId(secret.0))?;
         if duplicate_id::is_other_agent(&self.0.state(), node_id, &address) {
             return Err(RpcError::Refused(format!("node {node_id} is not the agent at {address}: register first")));
         }
-        let push = subscription::push(self.0.clone(), node_id, address, deduplicate_jobs, known_allocations, updates);
+        let push = subscription::push_allocations(
+            self.0.clone(),
+            node_id,
+            address,
+            deduplicate_jobs,
+            known_allocations,
+            updates,
+        );
         self.0.runtime().tasks.spawn(TaskKind::ClientStream, push);
         Ok(())
     }

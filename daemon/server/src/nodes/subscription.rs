@@ -56,7 +56,7 @@ struct Subscriber<'s> {
 /// Pushes until the node disconnects, another agent registers as the node, or the state is replaced. `deduplicate_jobs`
 /// selects the message form without placement metrics and repeated jobs, and `known` lists the allocations that the
 /// node has.
-pub(super) async fn push(
+pub(super) async fn push_allocations(
     server: Server,
     node_id: NodeId,
     address: SharedStr,
@@ -205,17 +205,17 @@ impl Subscriber<'_> {
             return;
         }
         let job = state.job_for_allocation(allocation);
-        let mut assigned = AssignedAllocation { allocation: allocation.clone(), job: None };
+        let mut assignment = AssignedAllocation { allocation: allocation.clone(), job: None };
         if self.deduplicate_jobs {
-            assigned.allocation.metrics = None;
+            assignment.allocation.metrics = None;
             let has_job = previous.is_some_and(|previous| {
                 (previous.job_create_index, previous.job_version) == (current.job_create_index, current.job_version)
             });
             jobs.extend(job.filter(|_| !has_job).cloned());
         } else {
-            assigned.job = job.cloned();
+            assignment.job = job.cloned();
         }
-        message.changed.push(assigned);
+        message.changed.push(assignment);
     }
 
     /// Adds the jobs and encodes the message; `None` if it is empty. Allocations that do not fit go into the next
@@ -235,12 +235,12 @@ impl Subscriber<'_> {
             let allocations = message
                 .changed
                 .iter()
-                .map(|assigned| &assigned.allocation)
+                .map(|assignment| &assignment.allocation)
                 .filter(|allocation| allocation.belongs_to_job_version(&job));
             let encoded = self
                 .server
                 .inboxes()
-                .jobs()
+                .encoded_jobs()
                 .encode_with_groups(&job, allocations.map(|allocation| &allocation.task_group))?;
             Ok((encoded, job))
         };
@@ -250,7 +250,7 @@ impl Subscriber<'_> {
         {
             self.defer_newer_half(&mut message);
             jobs.retain(|(_, job)| {
-                message.changed.iter().any(|assigned| assigned.allocation.belongs_to_job_version(job))
+                message.changed.iter().any(|assignment| assignment.allocation.belongs_to_job_version(job))
             });
         }
         message.jobs = jobs.into_iter().map(|(encoded, _)| encoded).collect();
@@ -260,7 +260,7 @@ impl Subscriber<'_> {
     /// Defers the newer half of the allocations to the next message, because a starting allocation waits for older ones
     /// to stop.
     fn defer_newer_half(&mut self, message: &mut NodeAllocations) {
-        message.changed.sort_by_key(|assigned| assigned.allocation.create_index);
+        message.changed.sort_by_key(|assignment| assignment.allocation.create_index);
         for deferred in message.changed.split_off(message.changed.len() / 2) {
             let id = deferred.allocation.id;
             self.sent.insert(id, SentVersion::default());

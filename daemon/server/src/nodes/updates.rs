@@ -88,7 +88,7 @@ impl BatchWriter for ClientUpdateWriter {
                 }
                 let mut update = to_client_update(stored, update, sequence);
                 if uses_first_command_set {
-                    update.downgrade();
+                    update.downgrade_to_first_set();
                 }
                 // An earlier update in this batch may change the allocation, so this one is no duplicate.
                 if !is_duplicate(stored, &update) || updates.iter().any(|earlier| earlier.id == update.id) {
@@ -99,7 +99,7 @@ impl BatchWriter for ClientUpdateWriter {
         let evaluations = triggers
             .into_iter()
             .map(|(key, trigger)| {
-                evaluation::for_job_key(&state, &key, trigger, evaluation::new_id(&self.runtime.random))
+                evaluation::new_for_job_key(&state, &key, trigger, evaluation::new_id(&self.runtime.random))
             })
             .collect();
         (

@@ -32,11 +32,11 @@ impl Matches {
 
 /// Finds names that contain a string, in one context or in all. `namespace` may be `*`.
 pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> EndpointResult<FuzzySearchResponse> {
-    fuzzy_filtered(state, namespace, request, &|_| true)
+    fuzzy_among_visible(state, namespace, request, &|_| true)
 }
 
 /// [`fuzzy`] among what the caller may see.
-pub fn fuzzy_filtered(
+pub fn fuzzy_among_visible(
     state: &State,
     namespace: &str,
     request: &FuzzySearchRequest,
@@ -45,7 +45,7 @@ pub fn fuzzy_filtered(
     fuzzy_with_config(&SearchConfig::default(), state, namespace, request, visible)
 }
 
-/// [`fuzzy_filtered`] within the limits of `server.search`.
+/// [`fuzzy_among_visible`] within the limits of `server.search`.
 pub fn fuzzy_with_config(
     config: &SearchConfig,
     state: &State,
@@ -69,7 +69,7 @@ pub fn fuzzy_with_config(
     let mut response = FuzzySearchResponse::default();
     for context in contexts {
         let filter = SearchFilter { context, namespace, visible };
-        let is_searched = |object_namespace: &str| filter.contains(object_namespace, "");
+        let is_searched = |object_namespace: &str| filter.allows(object_namespace, "");
         match context {
             "jobs" => state
                 .jobs()
@@ -88,12 +88,12 @@ pub fn fuzzy_with_config(
                 }
             }
             "node_pools" => {
-                for pool in state.node_pools().filter(|pool| filter.contains("", &pool.name)) {
+                for pool in state.node_pools().filter(|pool| filter.allows("", &pool.name)) {
                     found.add_if_matching(context, &pool.name, &needle, &[]);
                 }
             }
             "namespaces" => {
-                for object in state.namespaces().filter(|object| filter.contains("", &object.name)) {
+                for object in state.namespaces().filter(|object| filter.allows("", &object.name)) {
                     found.add_if_matching(context, &object.name, &needle, &[]);
                 }
             }

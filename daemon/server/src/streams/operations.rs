@@ -7,7 +7,7 @@ use nomadd_model::{NodeId, VolumeError, VolumeOperation, VolumeOutcome};
 use nomadd_rpc::{NodeControlMessage, encode};
 use tokio::sync::oneshot;
 
-use super::Streams;
+use super::ControlStreams;
 
 /// The timeout of an operation: the two minutes of a CSI call, plus time for transport.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
@@ -19,7 +19,7 @@ pub(crate) type OperationResult = Result<VolumeOutcome, VolumeError>;
 
 /// Removes the entry of an operation from `pending_operations` when its caller stops waiting.
 struct PendingOperation<'a> {
-    streams: &'a Streams,
+    streams: &'a ControlStreams,
     id: [u8; 16],
 }
 
@@ -29,7 +29,7 @@ impl Drop for PendingOperation<'_> {
     }
 }
 
-impl Streams {
+impl ControlStreams {
     /// Runs an operation on a node that is connected here. `id` must be unique.
     pub(crate) async fn run_operation(
         &self,

@@ -12,12 +12,13 @@ use nomadd_model::{
 };
 use nomadd_rpc::{VolumeClaimResponse, VolumeReleaseRequest};
 use nomadd_runtime::TaskKind;
-use nomadd_state::{ClaimPhase, Command, CsiClaimTake, NamespacedKey, ReleaseStep, allocation_index};
+use nomadd_state::{ClaimPhase, Command, CsiClaimTake, NamespacedKey, ReleaseStep, allocation_name_index};
 use tokio::sync::watch;
 
 use super::release::{self, ClaimKey};
 use super::{
-    VolumeResult, commit, controller, csi, host, permanent_error, retryable_error, validate, volume_key, with_secrets,
+    VolumeResult, commit, controller, csi, host, permanent_error, retryable_error, validate, volume_key,
+    with_decrypted_secrets,
 };
 use crate::reschedule;
 use crate::server::Server;
@@ -122,7 +123,7 @@ fn spawn_claim(server: &Server, allocation: Allocation, request: VolumeRequest) 
     let (sender, receiver) = watch::channel(None);
     let task_server = server.clone();
     server.leader_tasks().spawn(TaskKind::Request, async move {
-        let source = request.source_for(allocation_index(&allocation));
+        let source = request.source_for(allocation_name_index(&allocation));
         let result = if request.is_csi() {
             claim_csi(&task_server, &allocation, &request, source).await
         } else {
@@ -142,7 +143,7 @@ async fn claim_csi(
     id: String,
 ) -> VolumeResult<VolumeClaimResponse> {
     let namespace = &allocation.namespace;
-    let _lock = server.volumes().csi_volumes.lock(volume_key(namespace, &id)).await;
+    let _lock = server.volumes().csi_volume_locks.lock(volume_key(namespace, &id)).await;
     if let Some(create) = request.create.as_ref().filter(|_| server.state().csi_volume(namespace, &id).is_none()) {
         let volume = validate::check_csi_volume(&server.state(), csi_definition(namespace, &id, request, create)?)
             .map_err(permanent_error)?;
@@ -161,7 +162,7 @@ async fn claim_csi(
     let found =
         state.csi_volume(namespace, &id).and_then(|stored| Some((stored, stored.claim(allocation.id)?.clone())));
     let (stored, claim) = found.ok_or_else(|| retryable_error("the claim was released at once"))?;
-    let volume = with_secrets(server, &state, stored)?;
+    let volume = with_decrypted_secrets(server, &state, stored)?;
     drop(state);
     let mut usage = release::volume_usage(&claim, &volume);
     usage.mount_options = merge_mount_options(usage.mount_options, request.mount_options.clone());

@@ -21,7 +21,7 @@ pub(super) async fn call(server: &Server, plugin_id: &str, operation: VolumeOper
     use VolumeOperation::{Attach, Create, Delete, Detach, Expand};
     let _lock = match operation {
         Attach { .. } | Create { .. } | Delete { .. } | Detach { .. } | Expand { .. } => {
-            Some(server.volumes().plugins.lock(plugin_id.to_owned()).await)
+            Some(server.volumes().plugin_locks.lock(plugin_id.to_owned()).await)
         }
         _ => None,
     };
@@ -40,7 +40,7 @@ pub(super) async fn call(server: &Server, plugin_id: &str, operation: VolumeOper
         }
         node.id
     };
-    dispatch::run(server, node, operation).await
+    dispatch::run_on_node(server, node, operation).await
 }
 
 /// The capability that an operation needs and the controller lacks.

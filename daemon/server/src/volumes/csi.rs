@@ -10,7 +10,7 @@ use nomadd_state::{
 use super::release::{self, ClaimKey};
 use super::{
     NodeConfirmation, VolumeResult, commit, controller, dispatch, permanent_error, retryable_error, validate,
-    volume_key, with_secrets,
+    volume_key, with_decrypted_secrets,
 };
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
@@ -76,7 +76,7 @@ pub async fn delete(
 ) -> EndpointResult<u64> {
     let (key, task_server) = (volume_key(namespace, id), server.clone());
     run_to_completion(server, async move {
-        let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
+        let _lock = task_server.volumes().csi_volume_locks.lock(key.clone()).await;
         find_volume(&task_server.state(), &key.namespace, &key.id)?;
         mark_deleting(&task_server, &key, true).await?;
         let deleted = finish_deletion(&task_server, &key, secrets).await;
@@ -153,7 +153,7 @@ async fn create_or_update_all(
         let (mut index, mut api_volumes) = (0, Vec::new());
         for volume in volumes {
             let key = volume_key(&volume.namespace, &volume.id);
-            let _lock = task_server.volumes().csi_volumes.lock(key.clone()).await;
+            let _lock = task_server.volumes().csi_volume_locks.lock(key.clone()).await;
             index = create_or_update(&task_server, volume, origin).await?;
             api_volumes.extend(read(&task_server, &task_server.state(), &key.namespace, &key.id)?);
         }
@@ -244,7 +244,7 @@ async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> V
     {
         let usage = release::volume_usage(claim, &volume);
         let operation = VolumeOperation::NodeExpand { volume: volume.clone(), alloc_id: claim.alloc_id, usage };
-        dispatch::run(server, claim.node_id, operation).await?;
+        dispatch::run_on_node(server, claim.node_id, operation).await?;
     }
     Ok(expanded.capacity)
 }
@@ -260,7 +260,7 @@ pub(super) async fn finish_deletion(server: &Server, key: &NamespacedKey, secret
     let Some(stored) = state.csi_volume(&key.namespace, &key.id).filter(|stored| stored.deleting) else {
         return Ok(state.index());
     };
-    let mut volume = with_secrets(server, &state, stored)?;
+    let mut volume = with_decrypted_secrets(server, &state, stored)?;
     drop(state);
     volume.secrets.extend(secrets.0);
     controller::call(server, &volume.plugin_id.clone(), VolumeOperation::Delete { volume }).await?;

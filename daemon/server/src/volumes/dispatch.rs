@@ -12,8 +12,8 @@ use crate::server::Server;
 use crate::streams::{OPERATION_TIMEOUT, OperationResult};
 
 /// Runs an operation on a node and waits for its result. Errors of the transport are retryable.
-pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
-    if server.streams().is_live(node) {
+pub(super) async fn run_on_node(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
+    if server.control_streams().is_live(node) {
         return run_locally(server, node, operation).await;
     }
     match server.find_server_for_node(node).await {
@@ -27,7 +27,7 @@ pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperatio
 }
 
 async fn run_locally(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
-    server.streams().run_operation(node, server.runtime().random.id(), operation).await
+    server.control_streams().run_operation(node, server.runtime().random.id(), operation).await
 }
 
 async fn relay(
@@ -68,8 +68,8 @@ pub(crate) fn serve_relay(
 pub(crate) async fn handle_result(server: &Server, result: NodeVolumeResult) -> Result<(), RpcError> {
     let node = result.node_id;
     let outcome = result.error.clone().map_or_else(|| Ok(result.outcome.clone()), Err);
-    if !server.streams().complete_operation(node, &result.request_id.0, outcome)
-        && !server.streams().is_connected(node)
+    if !server.control_streams().complete_operation(node, &result.request_id.0, outcome)
+        && !server.control_streams().is_connected(node)
         && let Some(peer) = server.find_server_for_node(node).await
     {
         server.dial(&peer.address)?.call(Method::NodeVolumeResult, encode(&result)?).await?;

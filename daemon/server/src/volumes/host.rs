@@ -92,7 +92,7 @@ pub(super) async fn ensure_volume(server: &Server, node: NodeId, volume: HostVol
         }
         Some(stored) if !stored.volume.host_path.is_empty() => {
             // The node sends this request because it does not have the volume, as after the loss of its state.
-            dispatch::run(server, node, operation_for(&stored.volume)).await?;
+            dispatch::run_on_node(server, node, operation_for(&stored.volume)).await?;
             return Ok(stored.volume.clone());
         }
         _ => {}
@@ -235,7 +235,7 @@ async fn provision(server: &Server, mut volume: HostVolume) -> VolumeResult<(u64
             upsert(server, HostVolume { host_path: String::new(), ..volume.clone() }, Some(0)).await?;
         }
     }
-    match dispatch::run(server, node_id, operation_for(&volume)).await {
+    match dispatch::run_on_node(server, node_id, operation_for(&volume)).await {
         Ok(_) if volume.plugin_id.is_empty() => {}
         Ok(created) => (volume.host_path, volume.capacity_bytes) = (created.host_path, created.capacity),
         Err(error) => {
@@ -269,7 +269,7 @@ fn operation_for(volume: &HostVolume) -> VolumeOperation {
 
 async fn delete_on_node(server: &Server, volume: &HostVolume) -> VolumeResult<()> {
     let node = volume_node(&server.state(), volume)?.id;
-    dispatch::run(server, node, VolumeOperation::HostDelete { volume: volume.clone() }).await.map(drop)
+    dispatch::run_on_node(server, node, VolumeOperation::HostDelete { volume: volume.clone() }).await.map(drop)
 }
 
 fn volume_node<'a>(state: &'a State, volume: &HostVolume) -> VolumeResult<&'a Node> {
@@ -286,7 +286,7 @@ fn find_volume(state: &State, namespace: &str, id: &str) -> EndpointResult<HostV
 }
 
 async fn lock_volume(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
-    server.volumes().host_volumes.lock((volume_key(&volume.namespace, &volume.name), volume.node_id.clone())).await
+    server.volumes().host_volume_locks.lock((volume_key(&volume.namespace, &volume.name), volume.node_id.clone())).await
 }
 
 async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -> VolumeResult<u64> {

@@ -104,9 +104,9 @@ async fn run_with_retries(server: Server, work: WorkItem, finished_tx: mpsc::Sen
 
 async fn attempt(server: &Server, work: &WorkItem) -> VolumeResult<()> {
     match work {
-        WorkItem::Release(claim) => release::advance(server, claim).await.map(drop),
+        WorkItem::Release(claim) => release::run_possible_steps(server, claim).await.map(drop),
         WorkItem::DeleteCsiVolume(key) => {
-            let _lock = server.volumes().csi_volumes.lock(key.clone()).await;
+            let _lock = server.volumes().csi_volume_locks.lock(key.clone()).await;
             match csi::finish_deletion(server, key, SecretMap::default()).await {
                 // The request's secrets were lost with the earlier leader, so the operator has to retry.
                 Err(error) if !error.retryable => {

@@ -4,7 +4,7 @@
 use nomadd_model::{AllocationId, CSIVolume, VolumeOperation, VolumeUsage};
 use nomadd_state::{Command, CsiClaimRelease, NamespacedKey, ReleaseAction, ReleaseStep, StoredClaim};
 
-use super::{NodeConfirmation, VolumeResult, commit, controller, dispatch, permanent_error, with_secrets};
+use super::{NodeConfirmation, VolumeResult, commit, controller, dispatch, permanent_error, with_decrypted_secrets};
 use crate::server::Server;
 
 /// The longest error text that a claim stores, in characters.
@@ -31,15 +31,15 @@ pub(super) fn volume_usage(claim: &StoredClaim, volume: &CSIVolume) -> VolumeUsa
 }
 
 /// Performs every step that is possible now. Returns what the claim waits for, or `None` once it is released.
-pub(super) async fn advance(server: &Server, key: &ClaimKey) -> VolumeResult<Option<ReleaseAction>> {
+pub(super) async fn run_possible_steps(server: &Server, key: &ClaimKey) -> VolumeResult<Option<ReleaseAction>> {
     for _ in 0..MAX_STEPS {
         // A claim on the same node must not be attached between the decision to detach and the detach.
-        let lock = server.volumes().csi_volumes.lock(key.volume.clone()).await;
+        let lock = server.volumes().csi_volume_locks.lock(key.volume.clone()).await;
         let state = server.state();
         let Some(stored) = state.csi_volume(&key.volume.namespace, &key.volume.id) else { return Ok(None) };
         let Some(claim) = stored.claim(key.alloc_id).cloned() else { return Ok(None) };
         let (action, volume) =
-            (state.next_release_action(stored, &claim, server.now()), with_secrets(server, &state, stored));
+            (state.next_release_action(stored, &claim, server.now()), with_decrypted_secrets(server, &state, stored));
         drop(state);
         let step_result = match action {
             ReleaseAction::Commit(step) => Ok(step),
@@ -73,7 +73,7 @@ pub(super) async fn release_for_detach(
     confirmation: NodeConfirmation,
 ) -> VolumeResult<()> {
     let alloc = key.alloc_id.short();
-    let blocker = match advance(server, key).await {
+    let blocker = match run_possible_steps(server, key).await {
         Ok(None) => return Ok(()),
         Ok(Some(ReleaseAction::Keep)) => {
             return Err(permanent_error(format!("volume in use: allocation {alloc} has not ended; stop it first")));
@@ -87,7 +87,7 @@ pub(super) async fn release_for_detach(
         return Err(blocker);
     }
     tracing::warn!(volume = %key.volume.id, %alloc, "an operator forces the release of a volume claim");
-    let _lock = server.volumes().csi_volumes.lock(key.volume.clone()).await;
+    let _lock = server.volumes().csi_volume_locks.lock(key.volume.clone()).await;
     let state = server.state();
     let Some(stored) = state.csi_volume(&key.volume.namespace, &key.volume.id) else { return Ok(()) };
     let Some(claim) = stored.claim(key.alloc_id) else { return Ok(()) };
@@ -96,7 +96,7 @@ pub(super) async fn release_for_detach(
         stored.claims.iter().all(|other| other.node_id != claim.node_id || state.is_claim_terminal(other));
     if claim.controller_publish
         && node_claims_ended
-        && let Err(error) = detach(server, claim, with_secrets(server, &state, stored)).await
+        && let Err(error) = detach(server, claim, with_decrypted_secrets(server, &state, stored)).await
     {
         tracing::warn!(volume = %key.volume.id, %error, "the controller did not detach the volume; its claim is freed regardless");
     }
@@ -107,7 +107,7 @@ pub(super) async fn release_for_detach(
 pub(super) async fn commit_step(
     server: &Server,
     key: &ClaimKey,
-    claim_index: u64,
+    claim_create_index: u64,
     step: ReleaseStep,
     error: &str,
 ) -> VolumeResult<u64> {
@@ -116,7 +116,7 @@ pub(super) async fn commit_step(
         namespace,
         volume_id,
         alloc_id: key.alloc_id,
-        claim_index: Some(claim_index),
+        claim_index: Some(claim_create_index),
         step,
         error: error.into(),
     };
@@ -127,7 +127,7 @@ async fn unpublish(server: &Server, claim: &StoredClaim, volume: VolumeResult<CS
     let volume = volume?;
     let operation =
         VolumeOperation::NodeUnpublish { alloc_id: claim.alloc_id, usage: volume_usage(claim, &volume), volume };
-    dispatch::run(server, claim.node_id, operation).await?;
+    dispatch::run_on_node(server, claim.node_id, operation).await?;
     Ok(ReleaseStep::NodeUnpublished)
 }
 

@@ -3,7 +3,7 @@
 
 use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolumeListExternalResponse, SecretMap, VolumeOperation};
 
-use super::{controller, csi, with_secrets};
+use super::{controller, csi, with_decrypted_secrets};
 use crate::caller::Caller;
 use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
@@ -25,7 +25,7 @@ pub async fn create(
     for request in requests {
         let state = server.state();
         let mut volume =
-            with_secrets(server, &state, &*csi::find_volume(&state, namespace, &request.source_volume_id)?)?;
+            with_decrypted_secrets(server, &state, &*csi::find_volume(&state, namespace, &request.source_volume_id)?)?;
         if !request.plugin_id.is_empty() && request.plugin_id != volume.plugin_id {
             let text =
                 format!("volume {:?} belongs to plugin {:?}, not {:?}", volume.id, volume.plugin_id, request.plugin_id);

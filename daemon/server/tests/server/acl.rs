@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use nomadd_gossip::hosts::{NodeCredentials, WitnessReport};
 use nomadd_model::{
-    AclPolicy, AclToken, BootstrapRequest, DataKey, JobRegisterRequest, NodeId, Redacted, TokenRefusal,
+    AclPolicy, AclToken, BootstrapRequest, JobRegisterRequest, NodeId, Redacted, SubscriptionKey, TokenRefusal,
 };
-use nomadd_rpc::{Access, AclReplicateRequest, Method, MethodKind, NodeSecret, RpcError, encode};
+use nomadd_rpc::{AclReplicateRequest, Method, MethodKind, NodeSecret, RequiredCredentials, RpcError, encode};
 use nomadd_server::watch::Subscription;
 use nomadd_server::{Caller, acl, jobs, system};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job};
 
-pub async fn start_with_acls() -> TestHost {
-    let host = TestHost::start(|config| {
+pub async fn start_with_acls() -> TestServer {
+    let host = TestServer::start(|config| {
         config.acl.enabled = true;
         config.acl.min_token_ttl = nomadd_model::Duration::from_millis(10);
     })
@@ -28,7 +28,7 @@ pub fn from_json<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-pub async fn token_with_policy(host: &TestHost, name: &str, rules: &str) -> AclToken {
+pub async fn token_with_policy(host: &TestServer, name: &str, rules: &str) -> AclToken {
     acl::put_policy(&host.server, from_json(json!({"Name": name, "Rules": rules}))).await.unwrap();
     acl::put_token(&host.server, from_json(json!({"Type": "client", "Policies": [name]}))).await.unwrap().1
 }
@@ -49,12 +49,12 @@ async fn bootstrap_works_once_and_again_with_the_reset_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_rejected_without_acls_and_outside_the_authoritative_region() {
     let policy = || AclPolicy { name: "p".into(), rules: "node { policy = \"read\" }".into(), ..AclPolicy::default() };
-    let without_acls = TestHost::start(|_| ()).await;
+    let without_acls = TestServer::start(|_| ()).await;
     assert_eq!(acl::put_policy(&without_acls.server, policy()).await.unwrap_err().message, "ACL support disabled");
     assert!(without_acls.server.resolve_token("").management);
 
     let east =
-        TestHost::start(|config| (config.acl.enabled, config.acl.authoritative_region) = (true, "west".into())).await;
+        TestServer::start(|config| (config.acl.enabled, config.acl.authoritative_region) = (true, "west".into())).await;
     east.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     let misdirected = acl::put_policy(&east.server, policy()).await.unwrap_err();
     assert_eq!((misdirected.status, misdirected.message.as_str()), (acl::MISDIRECTED_REQUEST, "west"));
@@ -122,7 +122,7 @@ async fn a_token_subscription_reports_role_and_token_deletion() {
     assert_eq!(new_role().await.unwrap_err().message, "role with name ops already exists");
     let (_, token) =
         acl::put_token(server, from_json(json!({"Type": "client", "Roles": [{"Name": "ops"}]}))).await.unwrap();
-    let mut grants = Subscription::new(server.clone(), DataKey::Token { secret: token.secret_id.clone() });
+    let mut grants = Subscription::new(server.clone(), SubscriptionKey::Token { secret: token.secret_id.clone() });
     assert_eq!(grants.next().await.grant.unwrap().policies[0].name, "p");
     acl::delete_role(server, role.id).await.unwrap();
     assert_eq!(grants.next().await.grant.unwrap().policies, []);
@@ -165,10 +165,10 @@ async fn every_node_rpc_requires_the_node_secret() {
         secret: NodeSecret,
     }
     let host = start_with_acls().await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let request =
         encode(&Request { node_id: node.id, node: crate::harness::node(1), secret: NodeSecret([2; 16]) }).unwrap();
-    for method in Method::ALL.iter().copied().filter(|method| method.access() == Access::Node) {
+    for method in Method::ALL.iter().copied().filter(|method| method.access() == RequiredCredentials::Node) {
         let credentials = NodeCredentials { node: node.id, secret: [2; 16] };
         let request = match method {
             Method::NodeGossip | Method::NodeHosts => encode(&credentials).unwrap(),
@@ -191,7 +191,7 @@ async fn every_node_rpc_requires_the_node_secret() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_management_token_registers_while_registrations_are_rejected() {
     let host =
-        TestHost::start(|config| (config.acl.enabled, config.scheduler.reject_job_registration) = (true, true)).await;
+        TestServer::start(|config| (config.acl.enabled, config.scheduler.reject_job_registration) = (true, true)).await;
     host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     let (_, management) = acl::bootstrap(&host.server, BootstrapRequest::default()).await.unwrap();
     let client = token_with_policy(&host, "p", "namespace \"*\" { policy = \"write\" }").await;

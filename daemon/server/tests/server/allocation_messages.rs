@@ -4,28 +4,32 @@
 use std::time::Duration;
 
 use nomadd_model::{AllocationId, ClientStatus, DesiredStatus, Job, Node};
-use nomadd_rpc::{KnownAllocation, Method, NodeAllocations, NodeAllocationsRequest, Updates, decode, encode};
+use nomadd_rpc::{KnownAllocation, Method, NodeAllocations, NodeAllocationsRequest, UpdateStream, decode, encode};
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, operator, system};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, allocation_update, job, node, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, allocation_update, job, node, running_count};
 
 /// The timeout for one message.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn subscribe(host: &TestHost, node: &FakeNode) -> Updates {
+async fn subscribe(host: &TestServer, node: &FakeNode) -> UpdateStream {
     subscribe_with_known(host, node, Vec::new()).await
 }
 
 /// Subscribes as a node that already has these allocations.
-async fn subscribe_with_known(host: &TestHost, node: &FakeNode, known_allocations: Vec<KnownAllocation>) -> Updates {
+async fn subscribe_with_known(
+    host: &TestServer,
+    node: &FakeNode,
+    known_allocations: Vec<KnownAllocation>,
+) -> UpdateStream {
     let (node_id, secret) = (node.id, node.secret);
     let request =
         NodeAllocationsRequest { node_id, secret, deduplicate_jobs: true, address: "".into(), known_allocations };
     host.connection.subscribe(Method::NodeAllocations, encode(&request).unwrap()).await.unwrap()
 }
 
-async fn next_message(updates: &mut Updates) -> NodeAllocations {
+async fn next_message(updates: &mut UpdateStream) -> NodeAllocations {
     tokio::time::timeout(TIMEOUT, updates.next()).await.unwrap().unwrap().unwrap()
 }
 
@@ -35,9 +39,9 @@ fn changed_ids(message: &NodeAllocations) -> Vec<AllocationId> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updates() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let caller = Caller::anonymous();
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let mut updates = subscribe(&host, &node).await;
     let first = next_message(&mut updates).await;
     assert!(first.full && first.changed.is_empty() && first.jobs.is_empty());
@@ -83,15 +87,15 @@ async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updat
 }
 
 /// The allocations of a node that is in sync with the servers.
-fn known_allocations(host: &TestHost, node: &FakeNode) -> Vec<KnownAllocation> {
+fn known_allocations(host: &TestServer, node: &FakeNode) -> Vec<KnownAllocation> {
     let state = host.server.state();
     state.allocations_by_node(node.id).map(|found| KnownAllocation::new(found, found.client_status)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lists_its_allocations_receives_only_the_differences() {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let batch_of_four = |job: &mut serde_json::Value| {
         job["Type"] = "batch".into();
         job["TaskGroups"][0]["Count"] = 4.into();
@@ -121,8 +125,8 @@ async fn a_node_that_lists_its_allocations_receives_only_the_differences() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Complete).await;
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Complete).await;
     for id in ["first", "second", "third"] {
         host.register_job(job(id, |job| job["Type"] = "batch".into())).await;
         host.wait_until("the allocation is complete", |state| {
@@ -131,7 +135,7 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
         })
         .await;
     }
-    node.set_behaviour(Behaviour::Run);
+    node.set_behaviour(AllocationBehaviour::Run);
     host.register_job(job("last", |job| job["Type"] = "batch".into())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "last") == 1).then_some(())).await;
 
@@ -150,8 +154,8 @@ async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_too_large_for_one_message_are_split_across_messages() {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     for id in ["older", "newer"] {
         host.register_job(job(id, |job| job["Meta"] = serde_json::json!({ "x": "x".repeat(9 << 20) }))).await;
         host.wait_until("the allocation runs", |state| (running_count(state, id) == 1).then_some(())).await;
@@ -172,9 +176,9 @@ async fn jobs_too_large_for_one_message_are_split_across_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_makes_a_node_resend_lost_updates() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("once", |job| job["Type"] = "batch".into())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "once") == 1).then_some(())).await;
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
@@ -196,8 +200,8 @@ async fn a_restore_makes_a_node_resend_lost_updates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_allocation_without_deployment_health_is_resent() {
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("healthy", |_| ())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "healthy") == 1).then_some(())).await;
     let in_sync =
@@ -227,7 +231,7 @@ async fn an_allocation_without_deployment_health_is_resent() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restore_a_full_message_overrides_all_allocations_of_the_node() {
-    let (caller, old) = (Caller::anonymous(), TestHost::start(|_| ()).await);
+    let (caller, old) = (Caller::anonymous(), TestServer::start(|_| ()).await);
     // The old cluster's Raft index must exceed the new one's.
     for number in 0..30 {
         old.register_job(job(&format!("job-{number}"), |_| ())).await;
@@ -235,8 +239,8 @@ async fn after_a_restore_a_full_message_overrides_all_allocations_of_the_node() 
     let path = old.directory().join("snapshot");
     operator::save_snapshot(&old.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
 
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let before_restore = next_message(&mut subscribe(&host, &fake_node).await).await;
     assert!(before_restore.full && before_restore.index <= host.server.state().index(), "{before_restore:?}");
     operator::restore_snapshot(&host.server, &caller, std::fs::File::open(&path).unwrap()).await.unwrap();

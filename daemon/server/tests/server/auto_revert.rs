@@ -4,10 +4,10 @@ use nomadd_model::{DeploymentId, DeploymentStatus, JobRegisterRequest, JobSubmis
 use nomadd_server::{Caller, deployments, jobs};
 use serde_json::json;
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job};
 
 /// Registers a job version whose submitted source text is `name`, and returns its deployment.
-async fn deploy(host: &TestHost, name: &str, version: u64) -> DeploymentId {
+async fn deploy(host: &TestServer, name: &str, version: u64) -> DeploymentId {
     let spec = job("web", |job| {
         job["TaskGroups"][0]["Update"] = json!({ "AutoRevert": true });
         job["TaskGroups"][0]["ReschedulePolicy"] = json!({ "Attempts": 0, "Unlimited": false });
@@ -24,11 +24,11 @@ async fn deploy(host: &TestHost, name: &str, version: u64) -> DeploymentId {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     deploy(&host, "good", 0).await;
     host.wait_until("the version is stable", |state| state.job("default", "web")?.stable.then_some(())).await;
-    node.set_behaviour(Behaviour::Fail);
+    node.set_behaviour(AllocationBehaviour::Fail);
     deploy(&host, "bad", 1).await;
     let wait_for_failure = |version| {
         host.wait_until("the deployment fails", move |state| {
@@ -49,7 +49,7 @@ async fn a_broken_version_is_reverted_once_and_keeps_its_source() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_a_deployment_manually_reverts_to_a_stable_version_if_any() {
-    let (host, caller) = (TestHost::start(|_| ()).await, Caller::anonymous());
+    let (host, caller) = (TestServer::start(|_| ()).await, Caller::anonymous());
     let first = deploy(&host, "first", 0).await;
     assert_eq!(deployments::fail(&host.server, &caller, first).await.unwrap().1.reverted_job_version, None);
     assert!(

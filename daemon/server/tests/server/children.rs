@@ -9,20 +9,20 @@ use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, system};
 use serde_json::{Value, json};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job};
 
 fn parent_job(id: &str, kind: &str, block: &str, config: Value) -> spec::Job {
     job(id, |job| (job["Type"], job[block]) = (json!(kind), config))
 }
 
-fn launch_times(host: &TestHost, parent: &str) -> Vec<i64> {
+fn launch_times(host: &TestServer, parent: &str) -> Vec<i64> {
     let state = host.server.state();
     state.children("default", parent).map(|child| child.id.rsplit('-').next().unwrap().parse().unwrap()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_scheduled_time_launches_once_unless_it_overlaps_or_the_parent_is_stopped() {
-    let host = TestHost::simulated().await;
+    let host = TestServer::simulated().await;
     let caller = &Caller::anonymous();
     for (id, prohibit_overlap) in [("every", false), ("single", true)] {
         let config = json!({"Specs": ["*/2 * * * * * *"], "ProhibitOverlap": prohibit_overlap});
@@ -47,7 +47,7 @@ async fn each_scheduled_time_launches_once_unless_it_overlaps_or_the_parent_is_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cron_whose_times_are_all_in_the_past_is_rejected() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let job = Some(parent_job("late", "batch", "Periodic", json!({"Specs": ["0 0 1 1 * 2020"]})));
     let request = JobRegisterRequest { job, ..JobRegisterRequest::default() };
     let rejection = jobs::register(&host.server, &Caller::anonymous(), request).await.unwrap_err();
@@ -57,8 +57,8 @@ async fn a_cron_whose_times_are_all_in_the_past_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_dispatches_with_one_token_create_one_child_until_it_is_collected() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Complete).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Complete).await;
     host.register_job(parent_job("work", "batch", "ParameterizedJob", json!({}))).await;
     let dispatch = |token: &'static str| {
         let (server, request) =
@@ -87,8 +87,8 @@ async fn concurrent_dispatches_with_one_token_create_one_child_until_it_is_colle
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_node_evaluates_no_sysbatch_parent() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     host.register_job(parent_job("everywhere", "sysbatch", "ParameterizedJob", json!({}))).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Complete).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Complete).await;
     assert_eq!(host.server.state().evaluations().count(), 0);
 }

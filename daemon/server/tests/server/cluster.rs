@@ -12,8 +12,8 @@ use nomadd_runtime::Runtime;
 use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::{Caller, operator};
 
-use crate::harness::TestHost;
-use crate::root_keys::{SECRET, host_with_snapshot};
+use crate::harness::TestServer;
+use crate::root_keys::{SECRET, server_with_snapshot};
 use crate::storage::{ControllerAttach, FakeStorageNode};
 use crate::variables::{put_variable, read_value};
 use crate::volumes::{register_and_claim, wait_for_no_claims};
@@ -34,23 +34,28 @@ impl Peers for InProcessNetwork {
 }
 
 /// Starts the servers; the leader comes first.
-async fn start_cluster() -> Vec<TestHost> {
+async fn start_cluster() -> Vec<TestServer> {
     let (network, mut hosts, mut members) = (Arc::new(InProcessNetwork::default()), Vec::new(), Vec::new());
     for number in 1..=3 {
-        let name = nomadd_raft::Server { name: format!("s{number}.global"), address: format!("s{number}") };
+        let raft_server = nomadd_raft::Server { name: format!("s{number}.global"), address: format!("s{number}") };
         let configure_raft = |raft_config: &mut nomadd_raft::Config| {
             (raft_config.server, raft_config.bootstrap, raft_config.peers) =
-                (name.clone(), Bootstrap::Wait, Some(Arc::clone(&network) as _));
+                (raft_server.clone(), Bootstrap::Wait, Some(Arc::clone(&network) as _));
             // A busy test machine must not change the leader in the middle of a test.
             raft_config.timing.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
         };
         let configure_server = |config: &mut nomadd_server::Config| {
             (config.dialer, config.num_schedulers) = (Some(Arc::clone(&network) as _), 0)
         };
-        let host =
-            TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), configure_raft, configure_server).await;
-        network.0.lock().unwrap().insert(name.address.clone(), Arc::clone(&host.connection));
-        members.push((host.server.raft().id(), name));
+        let host = TestServer::open_with(
+            Runtime::with_blocking_threads(2),
+            tempfile::tempdir().unwrap(),
+            configure_raft,
+            configure_server,
+        )
+        .await;
+        network.0.lock().unwrap().insert(raft_server.address.clone(), Arc::clone(&host.connection));
+        members.push((host.server.raft().id(), raft_server));
         hosts.push(host);
     }
     hosts[0].server.raft().bootstrap(members).await.unwrap();
@@ -61,7 +66,7 @@ async fn start_cluster() -> Vec<TestHost> {
     hosts
 }
 
-async fn assert_readable_on_all(hosts: &[TestHost], path: &str, expected: &str) {
+async fn assert_readable_on_all(hosts: &[TestServer], path: &str, expected: &str) {
     for host in hosts {
         assert_eq!(
             host.wait_until("the variable is readable", |_| read_value(host, path).ok().flatten()).await,
@@ -72,7 +77,7 @@ async fn assert_readable_on_all(hosts: &[TestHost], path: &str, expected: &str) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_and_its_keys_restore_a_variable_on_new_servers() {
-    let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
+    let ((old, snapshot), caller) = (server_with_snapshot().await, &Caller::anonymous());
     let hosts = start_cluster().await;
     let leader = &hosts[0].server;
     keyring::import(leader, caller, keyring::export(&old.server, caller).unwrap()).await.unwrap();

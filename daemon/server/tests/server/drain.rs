@@ -9,11 +9,11 @@ use nomadd_server::{Caller, nodes};
 use nomadd_state::State;
 use serde_json::json;
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job, live_allocations, running_count};
 
 const HOUR: i64 = 3600;
 
-async fn drain(host: &TestHost, id: NodeId, seconds: i64) {
+async fn drain(host: &TestServer, id: NodeId, seconds: i64) {
     let spec = DrainSpec { deadline: Duration::from_secs(seconds), ..DrainSpec::default() };
     let meta = [("message".to_owned(), "new kernel".to_owned())].into();
     let request = NodeUpdateDrainRequest { drain_spec: Some(spec), meta, ..NodeUpdateDrainRequest::default() };
@@ -21,13 +21,13 @@ async fn drain(host: &TestHost, id: NodeId, seconds: i64) {
     assert_eq!(response.node_modify_index, index);
 }
 
-async fn cancel_drain(host: &TestHost, id: NodeId, mark_eligible: bool) {
+async fn cancel_drain(host: &TestServer, id: NodeId, mark_eligible: bool) {
     let request = NodeUpdateDrainRequest { mark_eligible, ..NodeUpdateDrainRequest::default() };
     nodes::drain(&host.server, &Caller::anonymous(), id, request).await.unwrap();
 }
 
 /// Waits for a node's drain to complete, and returns the node.
-async fn wait_until_drained(host: &TestHost, id: NodeId) -> Node {
+async fn wait_until_drained(host: &TestServer, id: NodeId) -> Node {
     let drained_node = |state: &State| {
         let node = state.node(id)?;
         (node.drain_strategy.is_none() && node.last_drain.is_some()).then(|| Node::clone(node))
@@ -41,8 +41,8 @@ fn drain_events(node: &Node) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allocations_of_a_drained_node_migrate_to_another_node() {
-    let host = TestHost::start(|_| ()).await;
-    let first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let migrate = json!({ "MaxParallel": 2, "HealthCheck": "task_states",
         "MinHealthyTime": 1_000_000_000_i64, "HealthyDeadline": 10_000_000_000_i64 });
     host.register_job(job("web", |job| {
@@ -58,7 +58,7 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
     .await;
     let old: Vec<AllocationId> =
         live_allocations(&host.server.state(), "web").iter().map(|allocation| allocation.id).collect();
-    let second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     drain(&host, first.id, HOUR).await;
     let node = wait_until_drained(&host, first.id).await;
     assert_eq!((node.drain, node.scheduling_eligibility), (false, Eligibility::Ineligible));
@@ -97,8 +97,8 @@ async fn allocations_of_a_drained_node_migrate_to_another_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_another_node_allocations_stop_at_the_deadline_and_the_job_is_blocked() {
-    let host = TestHost::start(|_| ()).await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
     host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
     host.wait_until("all allocations run", |state| {
@@ -133,8 +133,8 @@ async fn without_another_node_allocations_stop_at_the_deadline_and_the_job_is_bl
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_is_noticed_soon_after_the_clock_is_corrected() {
-    let host = TestHost::simulated().await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "sums") == 1).then_some(())).await;
     drain(&host, only_node.id, 30).await;
@@ -144,8 +144,8 @@ async fn a_deadline_is_noticed_soon_after_the_clock_is_corrected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_can_be_changed_and_cancelled() {
-    let host = TestHost::start(|_| ()).await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "sums") == 1).then_some(())).await;
     drain(&host, only_node.id, HOUR).await;
@@ -173,8 +173,8 @@ async fn a_drain_can_be_changed_and_cancelled() {
 
 #[tokio::test(start_paused = true)]
 async fn the_drain_of_a_node_that_goes_down_completes() {
-    let host = TestHost::simulated().await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("sums", |job| job["Type"] = "batch".into())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "sums") == 1).then_some(())).await;
     drain(&host, only_node.id, 0).await;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use nomadd_model::{Node, NodeNetworkResource};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Connection, InProcess, Method, NodeAllocations, NodeAllocationsRequest, NodeControlRequest, NodeRegisterRequest,
-    NodeRegisterResponse, RpcError, Updates, encode,
+    Connection, InProcessConnection, Method, NodeAllocations, NodeAllocationsRequest, NodeControlRequest,
+    NodeRegisterRequest, NodeRegisterResponse, RpcError, UpdateStream, encode,
 };
 use nomadd_server::{Caller, RpcService, operator};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job, node, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job, node, running_count};
 
 /// The timeout for one message.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,7 +29,7 @@ fn node_with_address(address: &str) -> Node {
     node
 }
 
-async fn subscribe(host: &TestHost, fake_node: &FakeNode, address: &str) -> Result<Updates, RpcError> {
+async fn subscribe(host: &TestServer, fake_node: &FakeNode, address: &str) -> Result<UpdateStream, RpcError> {
     let (node_id, secret) = (fake_node.id, fake_node.secret);
     let request = NodeAllocationsRequest {
         node_id,
@@ -41,16 +41,16 @@ async fn subscribe(host: &TestHost, fake_node: &FakeNode, address: &str) -> Resu
     host.connection.subscribe(Method::NodeAllocations, encode(&request).unwrap()).await
 }
 
-async fn next_message(updates: &mut Updates) -> Option<NodeAllocations> {
+async fn next_message(updates: &mut UpdateStream) -> Option<NodeAllocations> {
     tokio::time::timeout(TIMEOUT, updates.next()).await.unwrap().map(Result::unwrap)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is_not() {
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     fake_node.register(node_with_address(FIRST_ADDRESS)).await;
-    let connection = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
+    let connection = InProcessConnection::new(Arc::new(RpcService::new(host.server.clone())));
     let control = encode(&NodeControlRequest { node_id: fake_node.id, secret: fake_node.secret }).unwrap();
     let stream = connection.subscribe(Method::NodeControl, control).await.unwrap();
 
@@ -65,7 +65,7 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
 
     drop(stream);
     let disconnected = async {
-        while host.server.streams().is_connected(fake_node.id) {
+        while host.server.control_streams().is_connected(fake_node.id) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -76,8 +76,8 @@ async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_superseded_agent_receives_no_allocations() {
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     fake_node.register(node_with_address(FIRST_ADDRESS)).await;
     let mut old_stream = subscribe(&host, &fake_node, FIRST_ADDRESS).await.unwrap();
     assert!(next_message(&mut old_stream).await.unwrap().full);
@@ -94,8 +94,8 @@ async fn a_superseded_agent_receives_no_allocations() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_another_address_in_a_restored_state_must_reregister() {
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     fake_node.register(node_with_address(FIRST_ADDRESS)).await;
     let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();

@@ -5,12 +5,12 @@ use nomadd_model::{AllocationId, DesiredStatus, DrainSpec, Duration, NodeUpdateD
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, allocations, nodes};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job, live_allocations, running_count};
 
 /// A job that runs on a node which no longer reports.
-async fn job_on_unresponsive_node() -> (TestHost, FakeNode, AllocationId) {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+async fn job_on_unresponsive_node() -> (TestServer, FakeNode, AllocationId) {
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |_| ())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "web") == 1).then_some(())).await;
     let id = live_allocations(&host.server.state(), "web")[0].id;
@@ -18,7 +18,7 @@ async fn job_on_unresponsive_node() -> (TestHost, FakeNode, AllocationId) {
     (host, node, id)
 }
 
-async fn stop_job(host: &TestHost, id: AllocationId, options: StopOptions) {
+async fn stop_job(host: &TestServer, id: AllocationId, options: StopOptions) {
     jobs::deregister(&host.server, &Caller::anonymous(), "default", "web", options).await.unwrap();
     host.wait_until("the allocation is stopping", |state| {
         (state.allocation(id)?.desired_status == DesiredStatus::Stop).then_some(())
@@ -26,13 +26,13 @@ async fn stop_job(host: &TestHost, id: AllocationId, options: StopOptions) {
     .await;
 }
 
-async fn drain(host: &TestHost, node: &FakeNode, deadline: Duration) {
+async fn drain(host: &TestServer, node: &FakeNode, deadline: Duration) {
     let drain_spec = Some(DrainSpec { deadline, ..DrainSpec::default() });
     let request = NodeUpdateDrainRequest { drain_spec, ..NodeUpdateDrainRequest::default() };
     nodes::drain(&host.server, &Caller::anonymous(), node.id, request).await.unwrap();
 }
 
-fn is_forced(host: &TestHost, id: AllocationId) -> bool {
+fn is_forced(host: &TestServer, id: AllocationId) -> bool {
     host.server.state().allocation(id).unwrap().desired_transition.force_stop == Some(true)
 }
 

@@ -4,13 +4,13 @@ use nomadd_model::{ClientStatus, DeploymentStatus, JobStatus};
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, evaluations, operator, system};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job, running_count};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_collection_removes_stopped_jobs_with_their_objects_and_keeps_others() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let caller = Caller::anonymous();
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("dead", |_| ())).await;
     host.register_job(job("live", |_| ())).await;
     host.register_job(job("idle", |job| job["TaskGroups"][0]["Count"] = 0.into())).await;
@@ -41,10 +41,10 @@ async fn garbage_collection_removes_stopped_jobs_with_their_objects_and_keeps_ot
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sysbatch_results_survive_garbage_collection() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let caller = Caller::anonymous();
-    let _completing_node = FakeNode::start(&host, 1, Behaviour::Complete).await;
-    let _running_node = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let _completing_node = FakeNode::start(&host, 1, AllocationBehaviour::Complete).await;
+    let _running_node = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     let registered = host.register_job(job("wipe", |job| job["Type"] = "sysbatch".into())).await;
     let find_with_status = |state: &nomadd_state::State, client_status| {
         state
@@ -71,7 +71,7 @@ async fn sysbatch_results_survive_garbage_collection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn evaluations_are_deleted_only_while_the_broker_is_paused() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let caller = Caller::anonymous();
     let registered = host.register_job(job("web", |_| ())).await;
     host.wait_until("the evaluation is terminal", |state| {

@@ -14,9 +14,9 @@ use nomadd_raft::disk::{Faults, FaultyDisk};
 use nomadd_raft::{Durability, Raft};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    AllocationUpdate, Connection, InProcess, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse,
-    NodeAllocations, NodeAllocationsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest,
-    NodeRegisterResponse, NodeSecret, encode,
+    AllocationUpdate, Connection, InProcessConnection, Method, NodeAllocationUpdateRequest,
+    NodeAllocationUpdateResponse, NodeAllocations, NodeAllocationsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse,
+    NodeRegisterRequest, NodeRegisterResponse, NodeSecret, encode,
 };
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_server::{Caller, Config, RpcService, Server};
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 /// The timeout for a condition to become true.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct TestHost {
+pub struct TestServer {
     pub server: Server,
     pub connection: Arc<dyn Connection>,
     /// The faults injected into the Raft log's disk.
@@ -36,13 +36,13 @@ pub struct TestHost {
     directory: TempDir,
 }
 
-impl TestHost {
+impl TestServer {
     pub async fn start(configure: impl FnOnce(&mut Config)) -> Self {
         Self::open(tempfile::tempdir().unwrap(), configure).await
     }
 
     pub async fn open(directory: TempDir, configure: impl FnOnce(&mut Config)) -> Self {
-        Self::open_on_runtime(Runtime::real(2), directory, configure).await
+        Self::open_on_runtime(Runtime::with_blocking_threads(2), directory, configure).await
     }
 
     /// A server in virtual time, for tests that start with time paused.
@@ -75,7 +75,7 @@ impl TestHost {
         config.id = raft.id().to_string().into();
         configure(&mut config);
         let server = Server::start(config, raft.clone(), runtime.clone()).unwrap();
-        let connection = Arc::new(InProcess::new(Arc::new(RpcService::new(server.clone()))));
+        let connection = Arc::new(InProcessConnection::new(Arc::new(RpcService::new(server.clone()))));
         Self { server, connection, faults, raft, runtime, directory }
     }
 
@@ -194,7 +194,7 @@ pub fn job(id: &str, configure: impl FnOnce(&mut serde_json::Value)) -> spec::Jo
 
 /// How a fake node reports its allocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behaviour {
+pub enum AllocationBehaviour {
     /// Reports them as running and healthy, and as complete once their desired status is `stop`.
     Run,
     /// Reports them as failed.
@@ -208,7 +208,7 @@ pub struct FakeNode {
     pub secret: NodeSecret,
     pub connection: Arc<dyn Connection>,
     async_tasks: nomadd_runtime::Tasks,
-    behaviour: Arc<Mutex<Behaviour>>,
+    behaviour: Arc<Mutex<AllocationBehaviour>>,
 }
 
 pub fn node(number: u8) -> Node {
@@ -235,7 +235,7 @@ pub fn node(number: u8) -> Node {
 }
 
 impl FakeNode {
-    pub async fn start(host: &TestHost, number: u8, behaviour: Behaviour) -> Self {
+    pub async fn start(host: &TestServer, number: u8, behaviour: AllocationBehaviour) -> Self {
         let node = node(number);
         let fake = Self {
             id: node.id,
@@ -264,7 +264,7 @@ impl FakeNode {
         let _: NodeRegisterResponse = call(&*self.connection, Method::NodeRegister, &request).await.unwrap();
     }
 
-    pub fn set_behaviour(&self, behaviour: Behaviour) {
+    pub fn set_behaviour(&self, behaviour: AllocationBehaviour) {
         *self.behaviour.lock().unwrap() = behaviour;
     }
 
@@ -293,7 +293,7 @@ struct NodeHandle {
     id: NodeId,
     secret: NodeSecret,
     connection: Arc<dyn Connection>,
-    behaviour: Arc<Mutex<Behaviour>>,
+    behaviour: Arc<Mutex<AllocationBehaviour>>,
 }
 
 impl NodeHandle {
@@ -338,11 +338,11 @@ impl NodeHandle {
                     }
                     // Clients report health for any allocation that may migrate, even without a deployment.
                     let reports_health = allocation.deployment_id.is_some() || job.kind == JobType::Service;
-                    let healthy = reports_health.then_some(behaviour == Behaviour::Run);
+                    let healthy = reports_health.then_some(behaviour == AllocationBehaviour::Run);
                     let status = match behaviour {
-                        Behaviour::Run => ClientStatus::Running,
-                        Behaviour::Fail => ClientStatus::Failed,
-                        Behaviour::Complete => ClientStatus::Complete,
+                        AllocationBehaviour::Run => ClientStatus::Running,
+                        AllocationBehaviour::Fail => ClientStatus::Failed,
+                        AllocationBehaviour::Complete => ClientStatus::Complete,
                     };
                     Some(allocation_update(allocation.id, status, healthy))
                 })

@@ -5,7 +5,7 @@ use nomadd_server::config::SearchConfig;
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, search};
 
-use crate::harness::{TestHost, job};
+use crate::harness::{TestServer, job};
 
 fn scale_to(count: i64) -> ScalingRequest {
     let target = [("Group".to_owned(), "g".to_owned())].into();
@@ -14,7 +14,7 @@ fn scale_to(count: i64) -> ScalingRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_max_count_bounds_registration_and_scaling() {
-    let host = TestHost::start(|config| (config.job_max_count, config.num_schedulers) = (60_000, 0)).await;
+    let host = TestServer::start(|config| (config.job_max_count, config.num_schedulers) = (60_000, 0)).await;
     let with_count = |count: i64| Some(job("web", |job| job["TaskGroups"][0]["Count"] = count.into()));
     let request = |count| JobRegisterRequest { job: with_count(count), ..JobRegisterRequest::default() };
     let (server, caller) = (&host.server, &Caller::anonymous());
@@ -29,7 +29,7 @@ async fn job_max_count_bounds_registration_and_scaling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_start_and_scale_keep_the_source_and_a_changed_job_does_not() {
-    let host = TestHost::start(|config| config.num_schedulers = 0).await;
+    let host = TestServer::start(|config| config.num_schedulers = 0).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let submission = Some(JobSubmission { source: "job \"web\" {}".to_owned(), ..JobSubmission::default() });
     let request = JobRegisterRequest { job: Some(job("web", |_| ())), submission, ..JobRegisterRequest::default() };
@@ -46,7 +46,7 @@ async fn stop_start_and_scale_keep_the_source_and_a_changed_job_does_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fuzzy_search_follows_the_search_block() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     for id in ["web-1", "web-2"] {
         host.register_job(job(id, |_| ())).await;
     }

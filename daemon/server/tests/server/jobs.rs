@@ -10,12 +10,12 @@ use nomadd_model::{
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
     Acknowledged, EvaluationAckRequest, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationsWriteRequest,
-    InProcess, Method, RpcError,
+    InProcessConnection, Method, RpcError,
 };
 use nomadd_server::jobs::{self, StopOptions};
 use nomadd_server::{Caller, EndpointError, RpcService, namespaces, operator};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, job, live_allocations, node, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, job, live_allocations, node, running_count};
 
 fn caller() -> Caller {
     Caller::anonymous()
@@ -23,8 +23,8 @@ fn caller() -> Caller {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_placed_runs_is_deployed_and_stops() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let response = host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = 3.into())).await;
     assert!(response.eval_id.is_some() && response.job_modify_index > 0);
     host.wait_until("three allocations run", |state| (running_count(state, "web") == 3).then_some(())).await;
@@ -51,10 +51,10 @@ async fn a_job_is_placed_runs_is_deployed_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
+async fn a_job_whose_plan_exceeds_one_raft_entry_is_placed() {
     const COUNT: usize = 700;
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let mut large_node = node(1);
     large_node.node_resources.cpu.cpu_shares = 1_000_000;
     large_node.node_resources.memory.memory_mb = 1_000_000;
@@ -84,17 +84,17 @@ async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
-    let host = TestHost::start(|config| {
+    let host = TestServer::start(|config| {
         config.num_schedulers = 0;
         config.broker.delivery_limit = 1;
     })
     .await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let (placement, _) = host.plan_placement("web", node.id).await;
     host.server.raft().propose(placement).await.unwrap();
     let purge = StopOptions { purge: true, ..StopOptions::default() };
     let id = jobs::deregister(&host.server, &caller(), "default", "web", purge).await.unwrap().1.eval_id;
-    let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
+    let leader = InProcessConnection::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;
     let nack_request = EvaluationAckRequest { id, token: delivery.token };
     let _: Acknowledged = call(&leader, Method::EvaluationNack, &nack_request).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
 
 /// Dequeues the next evaluation from the broker, as a delivery with its own token. The leader limits each wait to a few
 /// seconds.
-async fn dequeue(leader: &InProcess) -> EvaluationDequeueResponse {
+async fn dequeue(leader: &InProcessConnection) -> EvaluationDequeueResponse {
     let request = EvaluationDequeueRequest { wait: Duration::from_secs(60), worker: 7, schedulers: Vec::new() };
     loop {
         let delivery: EvaluationDequeueResponse = call(leader, Method::EvaluationDequeue, &request).await.unwrap();
@@ -120,9 +120,9 @@ async fn dequeue(leader: &InProcess) -> EvaluationDequeueResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_result_of_a_stale_delivery_is_not_written() {
-    let host = TestHost::start(|config| config.num_schedulers = 0).await;
+    let host = TestServer::start(|config| config.num_schedulers = 0).await;
     let id = host.register_job(job("web", |_| ())).await.eval_id;
-    let leader = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
+    let leader = InProcessConnection::new(Arc::new(RpcService::new(host.server.clone())));
     let delivery = dequeue(&leader).await;
     assert!(delivery.now.0 > 0, "the delivery carries the leader's time");
     let token = delivery.token;
@@ -141,7 +141,7 @@ async fn the_result_of_a_stale_delivery_is_not_written() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_submission_is_not_stored() {
-    let host = TestHost::start(|config| config.job_max_source_size = 100).await;
+    let host = TestServer::start(|config| config.job_max_source_size = 100).await;
     let submit = async |id: &str, length: usize| {
         let (source, variables) = ("job {}".to_owned(), "v".repeat(length));
         let submission = JobSubmission { source, variables, ..JobSubmission::default() };
@@ -158,14 +158,14 @@ async fn an_oversized_submission_is_not_stored() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_blocked_until_a_node_registers() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     host.register_job(job("early", |_| ())).await;
     let blocked = host
         .wait_until("a blocked evaluation", |state| {
             state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).cloned()
         })
         .await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "early") == 1).then_some(())).await;
     host.wait_until("the blocked evaluation is complete", |state| {
         (state.evaluation(blocked.id)?.status == EvaluationStatus::Complete).then_some(())
@@ -175,8 +175,8 @@ async fn a_job_is_blocked_until_a_node_registers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     // The node has capacity for one allocation.
     let large_job = |id: &str, priority: i64| {
         job(id, |job| {
@@ -199,8 +199,8 @@ async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_batch_allocation_is_rescheduled_and_a_complete_one_is_not() {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Complete).await;
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Complete).await;
     let batch = |id: &str| {
         job(id, |job| {
             job["Type"] = "batch".into();
@@ -213,7 +213,7 @@ async fn a_failed_batch_allocation_is_rescheduled_and_a_complete_one_is_not() {
     host.register_job(batch("done")).await;
     host.wait_until("a dead job", |state| (state.job("default", "done")?.status == JobStatus::Dead).then_some(()))
         .await;
-    node.set_behaviour(Behaviour::Fail);
+    node.set_behaviour(AllocationBehaviour::Fail);
     host.register_job(batch("again")).await;
     let first = host
         .wait_until("a failed allocation with a follow-up", |state| {
@@ -224,7 +224,7 @@ async fn a_failed_batch_allocation_is_rescheduled_and_a_complete_one_is_not() {
     let followup =
         state.evaluation(first.followup_eval_id).expect("the follow-up evaluation is committed with the plan");
     assert!(followup.wait_until.unix_nanos() > 0);
-    node.set_behaviour(Behaviour::Complete);
+    node.set_behaviour(AllocationBehaviour::Complete);
     // On a slow machine the first replacement may have failed, too.
     host.wait_until("a replacement that completes", |state| {
         let mut allocations = state.allocations_by_job("default", "again");
@@ -237,8 +237,8 @@ async fn a_failed_batch_allocation_is_rescheduled_and_a_complete_one_is_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unhealthy_allocation_that_cannot_be_rescheduled_fails_the_deployment() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Fail).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Fail).await;
     host.register_job(job("crash", |job| {
         job["TaskGroups"][0]["ReschedulePolicy"] = serde_json::json!({ "Attempts": 0, "Unlimited": false });
     }))
@@ -254,8 +254,8 @@ async fn an_unhealthy_allocation_that_cannot_be_rescheduled_fails_the_deployment
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected() {
-    let host = TestHost::simulated().await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     // The node stays registered but reports no allocations.
     node.stop();
     let scenario = async {
@@ -277,8 +277,8 @@ async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_update_proceeds_as_allocations_become_healthy() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let version = |value: &'static str| {
         job("roll", move |job| {
             job["TaskGroups"][0]["Count"] = 3.into();
@@ -313,7 +313,7 @@ async fn a_rolling_update_proceeds_as_allocations_become_healthy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revert_is_subject_to_admission_checks() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     for count in [1, 2] {
         host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = count.into())).await;
     }
@@ -334,8 +334,8 @@ async fn a_revert_is_subject_to_admission_checks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reverting_to_a_version_of_a_purged_job_fails() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let version = |value: &'static str| {
         job("web", move |job| job["TaskGroups"][0]["Tasks"][0]["Env"] = serde_json::json!({ "V": value }))
     };
@@ -356,8 +356,8 @@ async fn reverting_to_a_version_of_a_purged_job_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scaling_enforces_its_bounds_and_records_events() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |job| {
         job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Min": 1, "Max": 4, "Enabled": true, "Policy": {} });
     }))
@@ -393,7 +393,7 @@ async fn scaling_enforces_its_bounds_and_records_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scaling_policy_id_is_unique_and_stable_across_updates() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let policy_id =
         |job: &str| host.server.state().job("default", job).unwrap().task_groups[0].scaling.as_ref().unwrap().id;
     let job_with_max = |max: i64| job("web", |job| job["TaskGroups"][0]["Scaling"] = serde_json::json!({ "Max": max }));
@@ -409,8 +409,8 @@ async fn a_scaling_policy_id_is_unique_and_stable_across_updates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_reports_the_changes_and_writes_nothing() {
-    let host = TestHost::start(|_| ()).await;
-    let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |_| ())).await;
     host.wait_until("the allocation runs", |state| (running_count(state, "web") == 1).then_some(())).await;
     let request = JobPlanRequest {
@@ -430,7 +430,7 @@ async fn a_plan_reports_the_changes_and_writes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn an_invalid_job_is_rejected_and_nothing_is_written() {
-    let host = TestHost::simulated().await;
+    let host = TestServer::simulated().await;
     // By then a new leader has finished its own initial writes.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     let before = host.server.state().index();
@@ -467,7 +467,7 @@ async fn an_invalid_job_is_rejected_and_nothing_is_written() {
 async fn a_deployment_can_be_paused_resumed_and_failed_but_not_promoted() {
     use nomadd_server::deployments::{self, PauseAction};
     // Nothing reports health here, so the deployment stays active.
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     host.register_job(job("web", |job| {
         job["TaskGroups"][0]["Networks"] = serde_json::json!([{ "DynamicPorts": [{ "Label": "http" }] }]);
         job["TaskGroups"][0]["Services"] =

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nomadd_server::{Caller, keyring, operator};
 
-use crate::harness::{TestHost, job};
+use crate::harness::{TestServer, job};
 
 /// Whether any file below a directory contains these bytes. A running server may delete files meanwhile.
 pub fn contains_bytes(directory: &Path, secret: &[u8]) -> bool {
@@ -21,7 +21,7 @@ pub fn contains_bytes(directory: &Path, secret: &[u8]) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn private_keys_are_not_stored_in_plaintext() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     host.wait_until("a root key exists", |state| state.root_keys().next().map(|_| ())).await;
     host.register_job(job("web", |_| ())).await;
     host.server.raft().snapshot_now().await.unwrap();
@@ -46,11 +46,11 @@ async fn private_keys_are_not_stored_in_plaintext() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_its_keystore_reports_lost_keys_and_generates_a_new_one() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let old = host.wait_until("a root key exists", |state| state.root_keys().next().map(|key| key.meta.key_id)).await;
     let directory = host.stop().await;
     std::fs::remove_file(directory.path().join("server/keystore")).unwrap();
-    let host = TestHost::open(directory, |_| ()).await;
+    let host = TestServer::open(directory, |_| ()).await;
     host.wait_until("a second root key exists", |state| (state.root_keys().count() == 2).then_some(())).await;
     let reports = keyring::list(&host.server);
     for report in reports {

@@ -10,26 +10,28 @@ use nomadd_model::{
 };
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    Acknowledged, Connection, Dial, InProcess, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse,
-    NodeEventsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse,
-    NodeSecret, NodeUnresponsiveRequest, Reachability, RpcError,
+    Acknowledged, Connection, Dial, InProcessConnection, Method, NodeAllocationUpdateRequest,
+    NodeAllocationUpdateResponse, NodeEventsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest,
+    NodeRegisterResponse, NodeSecret, NodeUnresponsiveRequest, Reachability, RpcError,
 };
 use nomadd_server::allocations::{self, StopOptions};
 use nomadd_server::{Caller, RpcService};
 use nomadd_state::{Command, NodeStatusSet, State};
 
-use crate::harness::{Behaviour, FakeNode, TestHost, allocation_update, job, live_allocations, node, running_count};
+use crate::harness::{
+    AllocationBehaviour, FakeNode, TestServer, allocation_update, job, live_allocations, node, running_count,
+};
 
 /// In nanoseconds, as in job specifications.
 const HOUR: i64 = 3_600_000_000_000;
 
 #[tokio::test(start_paused = true)]
 async fn an_unresponsive_node_is_marked_down_and_its_allocations_are_replaced() {
-    let host = TestHost::simulated().await;
-    let first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
     host.wait_until("both allocations run", |state| (running_count(state, "web") == 2).then_some(())).await;
-    let second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     first.stop();
     host.wait_until("the node is down", |state| (state.node(first.id)?.status == NodeStatus::Down).then_some(())).await;
     host.wait_until("replacements run", |state| {
@@ -59,8 +61,8 @@ async fn batch_work_completed_on_a_disconnected_node_is_not_repeated() {
 
 /// A batch job completes while its node, the only one, has this status.
 async fn assert_batch_work_is_not_repeated(status: NodeStatus) {
-    let host = TestHost::simulated().await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     if status == NodeStatus::Disconnected {
         let disconnect = serde_json::json!({ "LostAfter": HOUR });
         host.register_job(job("web", |job| job["TaskGroups"][0]["Disconnect"] = disconnect)).await;
@@ -103,8 +105,8 @@ async fn assert_batch_work_is_not_repeated(status: NodeStatus) {
 
 #[tokio::test(start_paused = true)]
 async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() {
-    let host = TestHost::simulated().await;
-    let first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let disconnect = serde_json::json!({ "LostAfter": HOUR, "Reconcile": "keep_original" });
     host.register_job(job("web", |job| job["TaskGroups"][0]["Disconnect"] = disconnect)).await;
     let id = host
@@ -112,7 +114,7 @@ async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() 
             (running_count(state, "web") == 1).then(|| live_allocations(state, "web")[0].id)
         })
         .await;
-    let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let _second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     let report = async |sequence: u64| {
         let updates = vec![allocation_update(id, ClientStatus::Running, Some(true))];
         let request = NodeAllocationUpdateRequest { node_id: first.id, secret: first.secret, updates, sequence };
@@ -142,8 +144,8 @@ async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() 
 
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_registration_cannot_be_committed_is_not_marked_down() {
-    let host = TestHost::simulated().await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     // From now on the node only re-registers with changes, as after an agent restart, and sends no heartbeats.
     only_node.stop();
     let mut node = node(1);
@@ -164,12 +166,12 @@ async fn a_node_whose_registration_cannot_be_committed_is_not_marked_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     for number in 1..=4 {
         let request = NodeRegisterRequest { node: node(number), secret: NodeSecret([number; 16]) };
         let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     }
-    let host = TestHost::open(host.stop().await, |config| {
+    let host = TestServer::open(host.stop().await, |config| {
         // All deadlines expire together, and a node that sends a heartbeat does not expire again.
         config.heartbeats.failover_ttl = Duration::from_millis(200);
         config.heartbeats.min_ttl = Duration::from_secs(3600);
@@ -192,8 +194,8 @@ async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
 
 #[tokio::test(start_paused = true)]
 async fn an_allocation_placed_during_a_node_purge_is_evaluated() {
-    let host = TestHost::simulated().await;
-    let only_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let only_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     only_node.stop();
     let (placement, id) = host.plan_placement("web", only_node.id).await;
     let caller = Caller::anonymous();
@@ -210,7 +212,7 @@ async fn an_allocation_placed_during_a_node_purge_is_evaluated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let request = NodeRegisterRequest { node: node(1), secret: NodeSecret([1; 16]) };
     let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     let lost_node = node(1).id;
@@ -218,7 +220,7 @@ async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
     host.server.raft().propose(placement).await.unwrap();
     let status = NodeStatusSet { id: lost_node, status: NodeStatus::Down, ..NodeStatusSet::default() };
     host.server.raft().propose(Command::NodeStatus(status)).await.unwrap();
-    let host = TestHost::open(host.stop().await, |_| ()).await;
+    let host = TestServer::open(host.stop().await, |_| ()).await;
     host.wait_until("the allocation is lost", |state| {
         (state.allocation(id)?.client_status == ClientStatus::Lost).then_some(())
     })
@@ -241,7 +243,7 @@ impl Dial for AlwaysReachable {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_node_is_marked_down_although_another_agent_responds_at_its_address() {
-    let host = TestHost::start(|config| {
+    let host = TestServer::start(|config| {
         config.dialer = Some(Arc::new(AlwaysReachable));
         config.heartbeats.grace = Duration::from_millis(100);
         // Heartbeats must not expire during this test.
@@ -254,7 +256,7 @@ async fn a_lost_node_is_marked_down_although_another_agent_responds_at_its_addre
         let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
     }
     let lost_node = node(1).id;
-    let connection = InProcess::new(Arc::new(RpcService::new(host.server.clone())));
+    let connection = InProcessConnection::new(Arc::new(RpcService::new(host.server.clone())));
     let request = NodeUnresponsiveRequest { node_id: lost_node, ..NodeUnresponsiveRequest::default() };
     let _: Acknowledged = call(&connection, Method::NodeUnresponsive, &request).await.unwrap();
     host.wait_until("the node is down", |state| (state.node(lost_node)?.status == NodeStatus::Down).then_some(()))
@@ -263,18 +265,18 @@ async fn a_lost_node_is_marked_down_although_another_agent_responds_at_its_addre
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_system_job_runs_on_a_node_that_joins_later() {
-    let host = TestHost::start(|_| ()).await;
-    let _first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("everywhere", |job| job["Type"] = "system".into())).await;
     host.wait_until("one allocation runs", |state| (running_count(state, "everywhere") == 1).then_some(())).await;
-    let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let _second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     host.wait_until("two allocations run", |state| (running_count(state, "everywhere") == 2).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_system_job_runs_on_a_node_that_becomes_feasible() {
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let role = serde_json::json!([{ "LTarget": "${meta.unique.role}", "RTarget": "edge", "Operand": "=" }]);
     let network = serde_json::json!([{ "Mode": "cni/edge" }]);
     let jobs = [
@@ -300,8 +302,8 @@ async fn a_system_job_runs_on_a_node_that_becomes_feasible() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_node_secret_and_an_unknown_node_get_distinct_errors() {
-    let host = TestHost::start(|_| ()).await;
-    let fake_node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let fake_node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     let mut request =
         NodeHeartbeatRequest { node_id: fake_node.id, secret: NodeSecret([9; 16]), status: NodeStatus::Ready };
     let response = call::<_, NodeHeartbeatResponse>(&*host.connection, Method::NodeHeartbeat, &request).await;
@@ -313,23 +315,23 @@ async fn a_wrong_node_secret_and_an_unknown_node_get_distinct_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_can_update_only_its_own_allocations() {
-    let host = TestHost::start(|_| ()).await;
-    let _first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let _first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |_| ())).await;
     let id = host
         .wait_until("the allocation runs", |state| {
             (running_count(state, "web") == 1).then(|| live_allocations(state, "web")[0].id)
         })
         .await;
-    let second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     second.report(vec![allocation_update(id, ClientStatus::Failed, None)]).await;
     assert_eq!(host.server.state().allocation(id).unwrap().client_status, ClientStatus::Running);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
-    let host = TestHost::simulated().await;
-    let first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     // When the original started, in hours from now, and whether it survives.
     let jobs = [
         ("original", "keep_original", 1_i64, true),
@@ -348,7 +350,7 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
     };
     host.wait_until("all allocations run", |state| all_jobs_have(state, 1)).await;
     let originals = jobs.map(|(id, ..)| live_allocations(&host.server.state(), id)[0].id);
-    let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let _second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     first.stop();
     host.wait_until("replacements run", |state| all_jobs_have(state, 2)).await;
     let reconnect = async {
@@ -375,15 +377,15 @@ async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_allocation_is_replaced_on_an_eligible_node() {
-    let host = TestHost::start(|_| ()).await;
-    let first = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::start(|_| ()).await;
+    let first = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |_| ())).await;
     let old = host
         .wait_until("the allocation runs", |state| {
             live_allocations(state, "web").first().filter(|_| running_count(state, "web") == 1).cloned()
         })
         .await;
-    let second = FakeNode::start(&host, 2, Behaviour::Run).await;
+    let second = FakeNode::start(&host, 2, AllocationBehaviour::Run).await;
     let caller = Caller::anonymous();
     nomadd_server::nodes::set_eligibility(&host.server, &caller, first.id, "ineligible").await.unwrap();
     let stopped = allocations::stop(&host.server, &caller, old.id, StopOptions::default()).await.unwrap();
@@ -406,10 +408,12 @@ async fn a_stopped_allocation_is_replaced_on_an_eligible_node() {
 
 #[tokio::test(start_paused = true)]
 async fn garbage_collection_removes_only_down_nodes_without_allocations() {
-    let host = TestHost::simulated().await;
+    let host = TestServer::simulated().await;
     let caller = Caller::anonymous();
-    let (first, second) =
-        (FakeNode::start(&host, 1, Behaviour::Run).await, FakeNode::start(&host, 2, Behaviour::Run).await);
+    let (first, second) = (
+        FakeNode::start(&host, 1, AllocationBehaviour::Run).await,
+        FakeNode::start(&host, 2, AllocationBehaviour::Run).await,
+    );
     let job_on_node = |id: &str, node: u8| {
         job(id, |job| {
             job["Constraints"] = serde_json::json!([
@@ -438,10 +442,10 @@ async fn garbage_collection_removes_only_down_nodes_without_allocations() {
 
 #[tokio::test(start_paused = true)]
 async fn simultaneous_node_events_are_batched_and_none_is_lost() {
-    let host = TestHost::simulated().await;
+    let host = TestServer::simulated().await;
     let mut nodes = Vec::new();
     for number in 1..=20 {
-        nodes.push(FakeNode::start(&host, number, Behaviour::Run).await);
+        nodes.push(FakeNode::start(&host, number, AllocationBehaviour::Run).await);
     }
     let before = host.server.state().index();
     let report = |id: NodeId, secret: NodeSecret, number: usize| {
@@ -468,8 +472,8 @@ async fn simultaneous_node_events_are_batched_and_none_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn allocation_updates_are_batched_after_a_large_report() {
-    let host = TestHost::simulated().await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let host = TestServer::simulated().await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
     // Unknown allocations are skipped, but still count towards the batch size.
     let report = async |delay_ms: u64, count: usize| {
         tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;

@@ -7,15 +7,15 @@ use nomadd_server::Caller;
 use nomadd_server::keyring::{self, Rotation};
 use nomadd_server::operator::{self, MissingKeys};
 
-use crate::harness::TestHost;
+use crate::harness::TestServer;
 use crate::keyring::contains_bytes;
 use crate::variables::{put_variable, read_value};
 
 pub const SECRET: &str = "correct-horse-battery-staple";
 
 /// A test server with one variable, and its snapshot.
-pub async fn host_with_snapshot() -> (TestHost, PathBuf) {
-    let host = TestHost::start(|_| ()).await;
+pub async fn server_with_snapshot() -> (TestServer, PathBuf) {
+    let host = TestServer::start(|_| ()).await;
     put_variable(&host, "db", SECRET).await;
     let path = host.directory().join("saved");
     operator::save_snapshot(&host.server, &Caller::anonymous(), File::create(&path).unwrap()).await.unwrap();
@@ -24,18 +24,18 @@ pub async fn host_with_snapshot() -> (TestHost, PathBuf) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_is_not_stored_in_plaintext_and_survives_a_restart() {
-    let (host, _) = host_with_snapshot().await;
+    let (host, _) = server_with_snapshot().await;
     put_variable(&host, "findable-path", SECRET).await;
     let directory = host.stop().await;
     assert!(contains_bytes(directory.path(), b"findable-path") && !contains_bytes(directory.path(), SECRET.as_bytes()));
-    let host = TestHost::open(directory, |_| ()).await;
+    let host = TestServer::open(directory, |_| ()).await;
     host.wait_until("the variable is restored", |state| state.variable("default", "db").map(drop)).await;
     assert_eq!(read_value(&host, "db").unwrap().as_deref(), Some(SECRET));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_can_be_deleted_only_after_a_full_rotation_re_encrypts_its_data() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let written = put_variable(&host, "db", SECRET).await;
     for number in 0..40 {
@@ -58,8 +58,8 @@ async fn a_key_can_be_deleted_only_after_a_full_rotation_re_encrypts_its_data() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_without_keys_is_rejected_and_a_forced_one_is_readable_after_the_import() {
-    let ((old, snapshot), caller) = (host_with_snapshot().await, &Caller::anonymous());
-    let new = TestHost::start(|_| ()).await;
+    let ((old, snapshot), caller) = (server_with_snapshot().await, &Caller::anonymous());
+    let new = TestServer::start(|_| ()).await;
     put_variable(&new, "own", "kept").await;
     let error = operator::restore_snapshot(&new.server, caller, File::open(&snapshot).unwrap()).await.unwrap_err();
     assert!(error.status == 400 && error.message.contains("keyring import"), "{error}");

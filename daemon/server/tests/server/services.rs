@@ -1,7 +1,7 @@
 //! Service instances arrive with allocation updates and reach subscribers. They are deferred until all servers support
 //! the second command set (version of the Raft commands).
 
-use nomadd_model::{AllocationId, ClientStatus, DataKey, Provider, ServiceInstance};
+use nomadd_model::{AllocationId, ClientStatus, Provider, ServiceInstance, SubscriptionKey};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{AllocationUpdate, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse};
 use nomadd_runtime::Runtime;
@@ -9,11 +9,11 @@ use nomadd_server::watch::Subscription;
 use nomadd_server::{Caller, services};
 use nomadd_state::CommandSet;
 
-use crate::harness::{Behaviour, FakeNode, TestHost, allocation_update, job, running_count};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer, allocation_update, job, running_count};
 
 /// Runs a job, and reports one instance for its allocation.
-async fn report_instance(host: &TestHost) -> (AllocationId, NodeAllocationUpdateResponse) {
-    let node = FakeNode::start(host, 1, Behaviour::Run).await;
+async fn report_instance(host: &TestServer) -> (AllocationId, NodeAllocationUpdateResponse) {
+    let node = FakeNode::start(host, 1, AllocationBehaviour::Run).await;
     host.register_job(job("web", |_| ())).await;
     let id = host
         .wait_until("the allocation runs", |state| {
@@ -35,8 +35,8 @@ async fn report_instance(host: &TestHost) -> (AllocationId, NodeAllocationUpdate
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_sees_an_instance_registered_and_deleted() {
-    let host = TestHost::start(|_| ()).await;
-    let key = DataKey::NomadService { namespace: "default".into(), name: "web".into() };
+    let host = TestServer::start(|_| ()).await;
+    let key = SubscriptionKey::NomadService { namespace: "default".into(), name: "web".into() };
     let mut subscription = Subscription::new(host.server.clone(), key);
     assert!(subscription.next().await.instances.is_empty());
     let (id, response) = report_instance(&host).await;
@@ -52,7 +52,13 @@ async fn a_subscriber_sees_an_instance_registered_and_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn services_are_deferred_while_the_cluster_uses_the_first_command_set() {
     let use_first_command_set = |raft: &mut nomadd_raft::Config| raft.command_set = CommandSet::FIRST;
-    let host = TestHost::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), use_first_command_set, |_| ()).await;
+    let host = TestServer::open_with(
+        Runtime::with_blocking_threads(2),
+        tempfile::tempdir().unwrap(),
+        use_first_command_set,
+        |_| (),
+    )
+    .await;
     assert!(report_instance(&host).await.1.services_deferred);
     assert_eq!(host.server.state().service_count(), 0);
 }

@@ -11,12 +11,12 @@ use nomadd_rpc::connection::call;
 use nomadd_rpc::{
     Acknowledged, Connection, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, NodeControlMessage,
     NodeControlRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse,
-    NodeSecret, NodeVolumeResult, Updates, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, encode,
+    NodeSecret, NodeVolumeResult, UpdateStream, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, encode,
 };
 use nomadd_runtime::TaskKind;
 use nomadd_state::{Command, JobRegister, PlanResults};
 
-use crate::harness::{TestHost, allocation_update, node};
+use crate::harness::{TestServer, allocation_update, node};
 
 pub const PLUGIN: &str = "disks";
 pub const PASSWORD: &str = "storage-password";
@@ -56,7 +56,7 @@ pub fn csi_request(source: &str) -> VolumeRequest {
 }
 
 impl FakeStorageNode {
-    pub async fn start(host: &TestHost, number: u8, attach: ControllerAttach) -> Self {
+    pub async fn start(host: &TestServer, number: u8, attach: ControllerAttach) -> Self {
         let mut node = node(number);
         let info =
             CSIInfo { plugin_id: PLUGIN.into(), healthy: true, requires_controller_plugin: true, ..CSIInfo::default() };
@@ -84,7 +84,7 @@ impl FakeStorageNode {
         storage_node
     }
 
-    async fn serve_operations(self, mut control_stream: Updates) {
+    async fn serve_operations(self, mut control_stream: UpdateStream) {
         while let Some(message) = control_stream.next().await {
             let NodeControlMessage::Volume { id, operation } = message.unwrap() else { continue };
             let mut outcome = VolumeOutcome::default();
@@ -140,7 +140,7 @@ impl FakeStorageNode {
     }
 
     /// Places the only allocation of a new job here, without a scheduler.
-    pub async fn place_allocation(&self, host: &TestHost, number: u8, request: VolumeRequest) -> AllocationId {
+    pub async fn place_allocation(&self, host: &TestServer, number: u8, request: VolumeRequest) -> AllocationId {
         let (job_id, id) = (format!("job{number}"), AllocationId([number; 16]));
         let (tasks, volumes) = (vec![Task { name: "t".into(), ..Task::default() }], [("data".into(), request)].into());
         let group = TaskGroup { name: "g".into(), count: 1, tasks, volumes, ..TaskGroup::default() };

@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use nomadd_model::{DataKey, DataValue, MAX_VARIABLE_BYTES, Redacted, Variable, VariableLock};
+use nomadd_model::{MAX_VARIABLE_BYTES, Redacted, SubscriptionKey, SubscriptionValue, Variable, VariableLock};
 use nomadd_rpc::{Method, NodeSecret, NodeWatchRequest, encode};
 use nomadd_server::variables::{self, WriteOutcome};
 use nomadd_server::{Caller, EndpointResult};
 
-use crate::harness::{Behaviour, FakeNode, TestHost};
+use crate::harness::{AllocationBehaviour, FakeNode, TestServer};
 
 pub fn variable(path: &str, value: &str) -> Variable {
     let items = Redacted([("key".to_owned(), value.to_owned())].into());
     Variable { namespace: "default".into(), path: path.into(), items, ..Variable::default() }
 }
 
-pub async fn put_variable(host: &TestHost, path: &str, value: &str) -> Variable {
+pub async fn put_variable(host: &TestServer, path: &str, value: &str) -> Variable {
     host.wait_until("a root key exists", |state| state.root_keys().next().map(drop)).await;
     expect_applied(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
 }
 
-pub fn read_value(host: &TestHost, path: &str) -> EndpointResult<Option<String>> {
+pub fn read_value(host: &TestServer, path: &str) -> EndpointResult<Option<String>> {
     let found = variables::read(&host.server, &Caller::anonymous(), &host.server.state(), "default", path)?;
     Ok(found.map(|found| found.items["key"].clone()))
 }
@@ -37,14 +37,14 @@ fn is_conflict(outcome: EndpointResult<WriteOutcome>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_write_of_a_new_cluster_can_be_a_variable() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     expect_applied(variables::put(&host.server, &Caller::anonymous(), variable("a", "1"), None).await);
     assert_eq!(read_value(&host, "a").unwrap().as_deref(), Some("1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_check_and_set_conflict_returns_the_current_variable() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let first = put_variable(&host, "app/db", "one").await;
     let stale = variables::put(server, caller, variable("app/db", "two"), Some(0)).await.unwrap();
@@ -60,7 +60,7 @@ async fn a_check_and_set_conflict_returns_the_current_variable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_variables_are_rejected_without_leaking_values() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     put_variable(&host, "largest", &"s".repeat(MAX_VARIABLE_BYTES - 3)).await;
     for (invalid, expected_message) in [
         (variable("big", &"s".repeat(MAX_VARIABLE_BYTES)), "variables are limited to 64KiB"),
@@ -78,7 +78,7 @@ async fn invalid_variables_are_rejected_without_leaking_values() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_is_held_for_twice_its_ttl_plus_its_delay_after_the_last_renewal() {
-    let host = TestHost::simulated().await;
+    let host = TestServer::simulated().await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     put_variable(&host, "leader", "a").await;
     let lock = Some(VariableLock { ttl: "10s".into(), lock_delay: "5s".into(), id: String::new() });
@@ -105,13 +105,13 @@ async fn a_lock_is_held_for_twice_its_ttl_plus_its_delay_after_the_last_renewal(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_receives_only_changes_of_its_watched_key() {
-    let host = TestHost::start(|_| ()).await;
-    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
-    let key = DataKey::Variable { namespace: "default".into(), path: "a".into() };
+    let host = TestServer::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, AllocationBehaviour::Run).await;
+    let key = SubscriptionKey::Variable { namespace: "default".into(), path: "a".into() };
     let request = |secret| encode(&NodeWatchRequest { node_id: node.id, secret, key: key.clone() }).unwrap();
     assert!(host.connection.subscribe(Method::NodeWatch, request(NodeSecret([9; 16]))).await.is_err());
     let mut updates = host.connection.subscribe(Method::NodeWatch, request(node.secret)).await.unwrap();
-    let mut next = async || updates.next::<DataValue>().await.unwrap().unwrap();
+    let mut next = async || updates.next::<SubscriptionValue>().await.unwrap().unwrap();
     assert_eq!(next().await.variable, None);
     put_variable(&host, "other", "x").await;
     let written = put_variable(&host, "a", "1").await;

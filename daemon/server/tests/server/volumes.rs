@@ -10,7 +10,7 @@ use nomadd_server::volumes::{NodeConfirmation, csi, host as host_volumes};
 use nomadd_server::{Caller, Config};
 use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CsiVolumeDeleting};
 
-use crate::harness::TestHost;
+use crate::harness::TestServer;
 use crate::keyring::contains_bytes;
 use crate::storage::{ControllerAttach, FakeStorageNode, PASSWORD, PLUGIN, csi_request, csi_volume};
 
@@ -20,20 +20,20 @@ fn without_scheduler(config: &mut Config) {
 }
 
 /// Registers the volume `v`, and has an allocation on the node claim it.
-pub async fn register_and_claim(host: &TestHost, node: &FakeStorageNode) -> AllocationId {
+pub async fn register_and_claim(host: &TestServer, node: &FakeStorageNode) -> AllocationId {
     csi::register(&host.server, &Caller::anonymous(), vec![csi_volume("v")]).await.unwrap();
     let id = node.place_allocation(host, 1, csi_request("v")).await;
     assert_eq!(node.claim(id).await.error, None);
     id
 }
 
-pub async fn wait_for_no_claims(host: &TestHost) {
+pub async fn wait_for_no_claims(host: &TestServer) {
     host.wait_until("all claims are released", |state| state.csi_claims().next().is_none().then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
-    let host = TestHost::start(without_scheduler).await;
+    let host = TestServer::start(without_scheduler).await;
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Supported).await;
     let other_node = FakeStorageNode::start(&host, 2, ControllerAttach::Supported).await;
     let first = register_and_claim(&host, &node).await;
@@ -60,7 +60,7 @@ async fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
-    let host = TestHost::start(without_scheduler).await;
+    let host = TestServer::start(without_scheduler).await;
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Supported).await;
     let id = register_and_claim(&host, &node).await;
     node.take_operations();
@@ -71,18 +71,18 @@ async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
     })
     .await;
     assert_eq!(node.take_operations(), ["unpublish"]);
-    let host = TestHost::open(host.stop().await, without_scheduler).await;
+    let host = TestServer::open(host.stop().await, without_scheduler).await;
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Supported).await;
     wait_for_no_claims(&host).await;
     assert_eq!(node.take_operations(), ["detach host1"]);
 }
 
 /// A server whose clock only the test moves, with a claim whose node is down.
-async fn claim_on_down_node(attach: ControllerAttach) -> (TestHost, FakeStorageNode, FakeStorageNode) {
-    let mut runtime = Runtime::real(2);
+async fn claim_on_down_node(attach: ControllerAttach) -> (TestServer, FakeStorageNode, FakeStorageNode) {
+    let mut runtime = Runtime::with_blocking_threads(2);
     runtime.clock = Runtime::simulated(1).clock;
     runtime.clock.set(nomadd_runtime::Clock::system().now());
-    let host = TestHost::open_with(runtime, tempfile::tempdir().unwrap(), |_| (), without_scheduler).await;
+    let host = TestServer::open_with(runtime, tempfile::tempdir().unwrap(), |_| (), without_scheduler).await;
     let (other_node, node) =
         (FakeStorageNode::start(&host, 1, attach).await, FakeStorageNode::start(&host, 2, attach).await);
     let id = register_and_claim(&host, &node).await;
@@ -123,7 +123,7 @@ async fn a_controller_fences_a_down_node_after_the_grace_period() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it() {
-    let host = TestHost::start(without_scheduler).await;
+    let host = TestServer::start(without_scheduler).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let volumes_with_capacity = |requested_capacity_min| {
         vec![CSIVolume { external_id: String::new(), requested_capacity_min, ..csi_volume("v") }]
@@ -156,7 +156,7 @@ async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_create_block_provisions_a_missing_volume_once() {
-    let host = TestHost::start(without_scheduler).await;
+    let host = TestServer::start(without_scheduler).await;
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Unsupported).await;
     let create =
         Some(VolumeCreate { plugin_id: PLUGIN.into(), capacity_min: "1KiB".into(), ..VolumeCreate::default() });
@@ -180,7 +180,7 @@ async fn a_create_block_provisions_a_missing_volume_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_volume_name_is_unique_per_node_and_deletion_on_a_down_node_needs_force() {
-    let host = TestHost::start(without_scheduler).await;
+    let host = TestServer::start(without_scheduler).await;
     let (server, caller) = (&host.server, &Caller::anonymous());
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Unsupported).await;
     let volume_named = |name: &str| HostVolume { name: name.into(), ..HostVolume::default() };
@@ -217,7 +217,7 @@ async fn a_host_volume_name_is_unique_per_node_and_deletion_on_a_down_node_needs
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_waits_for_a_volume_is_placed_when_it_is_registered() {
-    let host = TestHost::start(|_| ()).await;
+    let host = TestServer::start(|_| ()).await;
     FakeStorageNode::start(&host, 1, ControllerAttach::Unsupported).await;
     let volumes = serde_json::json!({ "data": { "Name": "data", "Type": "csi", "Source": "v" } });
     host.register_job(crate::harness::job("db", |job| job["TaskGroups"][0]["Volumes"] = volumes)).await;
@@ -230,7 +230,7 @@ async fn a_job_that_waits_for_a_volume_is_placed_when_it_is_registered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_ends_only_when_the_nodes_volumes_are_unpublished() {
-    let host = TestHost::start(without_scheduler).await;
+    let host = TestServer::start(without_scheduler).await;
     let node = FakeStorageNode::start(&host, 1, ControllerAttach::Unsupported).await;
     let id = register_and_claim(&host, &node).await;
     node.set_failure(Some(("unpublish", true)));

@@ -2,16 +2,16 @@
 
 use nomadd_model::{EvaluationId, EvaluationStatus};
 
-use crate::harness::{TestHost, job};
+use crate::harness::{TestServer, job};
 
-async fn wait_until_processed(host: &TestHost, id: EvaluationId) {
+async fn wait_until_processed(host: &TestServer, id: EvaluationId) {
     host.wait_until("the evaluation is processed", |state| state.evaluation(id)?.status.is_terminal().then_some(()))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_can_be_added_and_run_only_the_enabled_schedulers() {
-    let host = TestHost::start(|config| config.num_schedulers = 0).await;
+    let host = TestServer::start(|config| config.num_schedulers = 0).await;
     let service = host.register_job(job("web", |_| ())).await.eval_id;
     let batch = host.register_job(job("report", |job| job["Type"] = "batch".into())).await.eval_id;
 

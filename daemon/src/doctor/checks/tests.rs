@@ -28,7 +28,7 @@ fn healthy_host() -> Facts {
         .into(),
         ports: vec![Port { name: "http".to_owned(), address: "127.0.0.1:4646".to_owned(), owner: None }],
         open_files: OpenFileLimit { soft: 65_536, is_agent_limit: true },
-        configuration: Configuration::Valid { paths: vec!["/etc/nomad.d".into()], warnings: Vec::new() },
+        config_status: ConfigStatus::Valid { paths: vec!["/etc/nomad.d".into()], warnings: Vec::new() },
         ..Facts::default()
     }
 }
@@ -66,7 +66,7 @@ fn each_problem_comes_with_a_repair() {
             |facts| facts.system_bus = Some(Err("no such file".to_owned())),
             "[apt-get install dbus && systemctl enable --now dbus.socket]",
         ),
-        (|facts| facts.configuration = Configuration::Invalid("a.hcl:1:1: no\nb".to_owned()), "a.hcl:1:1: no; b"),
+        (|facts| facts.config_status = ConfigStatus::Invalid("a.hcl:1:1: no\nb".to_owned()), "a.hcl:1:1: no; b"),
         (|facts| facts.future_mtime_seconds = 7200, "7200 s in the future"),
         (
             |facts| facts.exposed_secrets = vec![("/etc/nomad.d/k.pem".into(), "a key".to_owned())],
@@ -126,7 +126,7 @@ fn missing_optional_features_are_advice() {
         (|facts| facts.clock_synchronized = Some(false), "timedatectl set-ntp true"),
         (|facts| facts.clock_synchronized = None, "cannot determine whether"),
         (|facts| facts.open_files.soft = 1024, "may open only 1024 files"),
-        (|facts| facts.configuration = Configuration::None, "none was found"),
+        (|facts| facts.config_status = ConfigStatus::None, "none was found"),
         (|facts| facts.disks.values_mut().for_each(|disk| disk.sync_latency_micros = Some(Ok(30_000))), "Advice fsync"),
         (|facts| facts.disks.values_mut().for_each(|disk| disk.inodes_used_percent = 97), "97 % of its inodes"),
     ];
@@ -140,9 +140,9 @@ fn missing_optional_features_are_advice() {
 #[test]
 fn incomplete_checks_are_unknown_and_not_problems() {
     let unreadable =
-        failed_checks(|facts| facts.configuration = Configuration::Unreadable("permission denied".to_owned()));
+        failed_checks(|facts| facts.config_status = ConfigStatus::Unreadable("permission denied".to_owned()));
     assert_eq!(unreadable.0, 2);
-    let absent = failed_checks(|facts| facts.configuration = Configuration::NotFound("/nowhere".into()));
+    let absent = failed_checks(|facts| facts.config_status = ConfigStatus::NotFound("/nowhere".into()));
     assert_eq!(absent, (2, "Unknown configuration: /nowhere does not exist [check the path]".to_owned()));
     let firewall =
         failed_checks(|facts| (facts.is_root, facts.iptables) = (false, Some(Err("permission denied".to_owned()))));
@@ -163,20 +163,20 @@ fn incomplete_checks_are_unknown_and_not_problems() {
     assert_eq!(sync.0, 2);
     let both = failed_checks(|facts| {
         facts.kernel_release = "3.10.0".to_owned();
-        facts.configuration = Configuration::Unreadable("x".to_owned());
+        facts.config_status = ConfigStatus::Unreadable("x".to_owned());
     });
     assert_eq!(both.0, 1, "a problem takes precedence over an incomplete check");
 }
 
 #[test]
 fn the_secrets_check_needs_a_valid_configuration() {
-    let is_reported = |configuration| {
-        let findings = run_checks(&Facts { configuration, ..healthy_host() });
+    let is_reported = |config_status| {
+        let findings = run_checks(&Facts { config_status, ..healthy_host() });
         findings.iter().any(|finding| finding.check == "secrets")
     };
-    assert!(is_reported(Configuration::None));
+    assert!(is_reported(ConfigStatus::None));
     assert!(
-        !is_reported(Configuration::Invalid("x".to_owned())) && !is_reported(Configuration::Unreadable("x".to_owned()))
+        !is_reported(ConfigStatus::Invalid("x".to_owned())) && !is_reported(ConfigStatus::Unreadable("x".to_owned()))
     );
 }
 

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use nomadd_config::Config;
-use nomadd_network::ports::{Listeners, Protocol};
+use nomadd_network::ports::{ListeningSockets, Protocol};
 
 use crate::data_dir::DataDirs;
 use crate::doctor::facts::{OpenFileLimit, Port, PortOwner};
@@ -19,7 +19,7 @@ const AGENT_PROCESS_NAME: &str = "nomadd";
 pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     let mut pid = None;
     let mut check = |name: &str, addresses: &[SocketAddr], protocols: &[Protocol]| -> Vec<Port> {
-        let listeners = Listeners::read(protocols);
+        let listeners = ListeningSockets::read(protocols);
         let probe_port = |address: &SocketAddr| {
             let owner = listeners.find_owner(address.ip(), address.port()).map(|owner| {
                 let agent_process = owner.process.as_ref().filter(|(_, program)| program == AGENT_PROCESS_NAME);
@@ -33,10 +33,10 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
         };
         addresses.iter().map(probe_port).collect()
     };
-    let mut ports = check("http", &config.http, &[Protocol::Tcp]);
+    let mut ports = check("http", &config.http_addresses, &[Protocol::Tcp]);
     if config.server.enabled {
-        ports.extend(check("rpc", &config.rpc, &[Protocol::Tcp]));
-        ports.extend(check("serf", &config.serf, &[Protocol::Tcp, Protocol::Udp]));
+        ports.extend(check("rpc", &config.rpc_addresses, &[Protocol::Tcp]));
+        ports.extend(check("serf", &config.serf_addresses, &[Protocol::Tcp, Protocol::Udp]));
     }
     (ports, pid)
 }
@@ -68,7 +68,8 @@ pub fn missing_helpers() -> Vec<String> {
 /// The non-loopback addresses at which the API requires neither a token nor a client certificate.
 pub fn unprotected_api_addresses(config: &Config) -> Vec<String> {
     let is_protected = config.acl.enabled || (config.tls.http && config.tls.verify_https_client);
-    let unprotected = config.http.iter().filter(|address| !is_protected && !address.ip().to_canonical().is_loopback());
+    let unprotected =
+        config.http_addresses.iter().filter(|address| !is_protected && !address.ip().to_canonical().is_loopback());
     unprotected.map(ToString::to_string).collect()
 }
 
@@ -116,7 +117,7 @@ pub fn exposed_secrets(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, Stri
         exposed.push((key.clone(), "the TLS private key".to_owned()));
     }
     if !config.server.encrypt.0.is_empty() {
-        let sources = nomadd_config::read(files).unwrap_or_default();
+        let sources = nomadd_config::read_config_files(files).unwrap_or_default();
         // Search the text, because the configuration does not record which file set a key.
         let with_key = sources.iter().filter(|source| source.text.contains(&config.server.encrypt.0));
         let readable = with_key.map(|source| PathBuf::from(&source.name)).filter(|path| is_world_readable(path));
@@ -141,9 +142,9 @@ mod tests {
     #[test]
     fn non_loopback_api_is_unprotected_without_acls_or_client_certificates() {
         let flags = ["data_dir = \"/data\"\nbind_addr = \"127.0.0.1\"\nclient {\n  enabled = true\n}\n".to_owned()];
-        let mut config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
+        let mut config = nomadd_config::load(Mode::Normal, &[], &flags, &Interfaces::default()).unwrap().config;
         assert!(unprotected_api_addresses(&config).is_empty());
-        config.http.push("0.0.0.0:4646".parse().unwrap());
+        config.http_addresses.push("0.0.0.0:4646".parse().unwrap());
         config.tls.http = true;
         assert_eq!(unprotected_api_addresses(&config), ["0.0.0.0:4646"], "TLS alone admits everyone");
         config.tls.verify_https_client = true;
@@ -155,7 +156,7 @@ mod tests {
     #[test]
     fn the_clock_check_ignores_files_of_tasks_and_images() {
         let flags = ["data_dir = \"/data\"\nclient {\n  enabled = true\n}\n".to_owned()];
-        let config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
+        let config = nomadd_config::load(Mode::Normal, &[], &flags, &Interfaces::default()).unwrap().config;
         assert_eq!(state_dirs(&config), ["/data/server", "/data/client/allocations"].map(PathBuf::from));
     }
 }

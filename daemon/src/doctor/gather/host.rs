@@ -91,7 +91,7 @@ pub fn missing_cni_plugins(dirs: &[PathBuf]) -> Vec<String> {
 
 /// The iptables version, if iptables can list its rules.
 pub fn iptables_version() -> Option<Result<String, String>> {
-    let program = nomadd_network::rules::find_tool("iptables").ok()?;
+    let program = nomadd_network::firewall::find_firewall_tool("iptables").ok()?;
     let list_result = run_command(Command::new(&program).args(["-w", "5", "-t", "nat", "-S", "POSTROUTING"]));
     Some(
         list_result

@@ -18,7 +18,8 @@ const MODULES: [(&str, &str); 7] = [
 
 /// The modules that iptables cannot load. Checking for a rule (`-C`) makes it load them without changing any rule.
 pub fn missing_modules() -> Vec<&'static str> {
-    let program = nomadd_network::rules::find_tool("iptables").ok().filter(|_| rustix::process::geteuid().is_root());
+    let program =
+        nomadd_network::firewall::find_firewall_tool("iptables").ok().filter(|_| rustix::process::geteuid().is_root());
     let Some(program) = program else { return Vec::new() };
     let is_missing = |rule: &str| {
         let mut command = Command::new(&program);

@@ -6,7 +6,7 @@ use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, 
 
 use super::Applier;
 use crate::command::{AclBootstrap, AclDelete, AclUpsert};
-use crate::event::{AclObject, EventKind, Payload, Subject};
+use crate::event::{AclObject, EventKind, EventPayload, EventSubject};
 use crate::response::{Refused, Response};
 use crate::watch::Table;
 
@@ -18,65 +18,81 @@ impl Applier<'_> {
             let create_index = self.state.acl_policy(&policy.name).map_or(modify_index, |old| old.create_index);
             let policy = Arc::new(AclPolicy { create_index, modify_index, ..policy });
             self.state.acl.policies.insert(policy.name.clone(), Arc::clone(&policy));
-            self.acl_changed(Table::AclPolicies, EventKind::AclPolicyUpserted, AclObject::Policy(policy));
+            self.record_acl_change(Table::AclPolicies, EventKind::AclPolicyUpserted, AclObject::Policy(policy));
         }
         for role in roles {
             let create_index = self.state.acl_role(role.id).map_or(modify_index, |old| old.create_index);
             let role = Arc::new(AclRole { create_index, modify_index, ..role });
             self.state.acl.roles.insert(role.id, Arc::clone(&role));
-            self.acl_changed(Table::AclRoles, EventKind::AclRoleUpserted, AclObject::Role(role));
+            self.record_acl_change(Table::AclRoles, EventKind::AclRoleUpserted, AclObject::Role(role));
         }
         tokens.into_iter().for_each(|token| self.put_token(token));
         for method in auth_methods {
             let create_index = self.state.acl_auth_method(&method.name).map_or(modify_index, |old| old.create_index);
             let method = AclAuthMethod { create_index, modify_index, ..method };
-            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodUpserted, redacted_auth_method(&method));
+            self.record_acl_change(
+                Table::AclAuthMethods,
+                EventKind::AclAuthMethodUpserted,
+                redacted_auth_method(&method),
+            );
             self.state.acl.auth_methods.insert(method.name.clone(), Arc::new(method));
         }
         for rule in binding_rules {
             let create_index = self.state.acl_binding_rule(rule.id).map_or(modify_index, |old| old.create_index);
             let rule = Arc::new(AclBindingRule { create_index, modify_index, ..rule });
             self.state.acl.binding_rules.insert(rule.id, Arc::clone(&rule));
-            self.acl_changed(Table::AclBindingRules, EventKind::AclBindingRuleUpserted, AclObject::BindingRule(rule));
+            self.record_acl_change(
+                Table::AclBindingRules,
+                EventKind::AclBindingRuleUpserted,
+                AclObject::BindingRule(rule),
+            );
         }
         for mut token in one_time_tokens {
             (token.create_index, token.modify_index) = (modify_index, modify_index);
             self.state.acl.insert_one_time_token(token);
             self.mark_table_changed(Table::OneTimeTokens);
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn acl_delete(&mut self, command: AclDelete) -> Response {
         let AclDelete { policies, roles, tokens, auth_methods, mut binding_rules, one_time_tokens } = command;
         for name in &policies {
             let Some(policy) = self.state.acl.policies.remove(name) else { continue };
-            self.acl_changed(Table::AclPolicies, EventKind::AclPolicyDeleted, AclObject::Policy(policy));
+            self.record_acl_change(Table::AclPolicies, EventKind::AclPolicyDeleted, AclObject::Policy(policy));
         }
         for id in &roles {
             let Some(role) = self.state.acl.roles.remove(id) else { continue };
-            self.acl_changed(Table::AclRoles, EventKind::AclRoleDeleted, AclObject::Role(role));
+            self.record_acl_change(Table::AclRoles, EventKind::AclRoleDeleted, AclObject::Role(role));
         }
         for accessor in &tokens {
             let Some(token) = self.state.acl.remove_token(accessor) else { continue };
-            self.acl_changed(Table::AclTokens, EventKind::AclTokenDeleted, redacted_token(&token));
+            self.record_acl_change(Table::AclTokens, EventKind::AclTokenDeleted, redacted_token(&token));
         }
         for name in &auth_methods {
             let Some(method) = self.state.acl.auth_methods.remove(name) else { continue };
-            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodDeleted, redacted_auth_method(&method));
+            self.record_acl_change(
+                Table::AclAuthMethods,
+                EventKind::AclAuthMethodDeleted,
+                redacted_auth_method(&method),
+            );
             let rules = self.state.acl_binding_rules().filter(|rule| rule.auth_method == *name);
             binding_rules.extend(rules.map(|rule| rule.id));
         }
         for id in &binding_rules {
             let Some(rule) = self.state.acl.binding_rules.remove(id) else { continue };
-            self.acl_changed(Table::AclBindingRules, EventKind::AclBindingRuleDeleted, AclObject::BindingRule(rule));
+            self.record_acl_change(
+                Table::AclBindingRules,
+                EventKind::AclBindingRuleDeleted,
+                AclObject::BindingRule(rule),
+            );
         }
         for secret in &one_time_tokens {
             if self.state.acl.one_time_tokens.remove(secret.0.as_str()).is_some() {
                 self.mark_table_changed(Table::OneTimeTokens);
             }
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn acl_bootstrap(&mut self, command: AclBootstrap) -> Response {
@@ -91,19 +107,19 @@ impl Applier<'_> {
         }
         self.put_token(token);
         self.state.acl.bootstrap_index = self.index;
-        self.ok()
+        self.ok_response()
     }
 
     fn put_token(&mut self, token: AclToken) {
         let create_index = self.state.acl_token(&token.accessor_id).map_or(self.index, |old| old.create_index);
         let token = AclToken { create_index, modify_index: self.index, ..token };
-        self.acl_changed(Table::AclTokens, EventKind::AclTokenUpserted, redacted_token(&token));
+        self.record_acl_change(Table::AclTokens, EventKind::AclTokenUpserted, redacted_token(&token));
         self.state.acl.insert_token(token);
     }
 
-    fn acl_changed(&mut self, table: Table, kind: EventKind, object: AclObject) {
+    fn record_acl_change(&mut self, table: Table, kind: EventKind, object: AclObject) {
         self.mark_table_changed(table);
-        self.emit_event_with_payload(kind, Subject::Acl(object.topic(), object.key()), Payload::Acl(object));
+        self.emit_event_with_payload(kind, EventSubject::Acl(object.topic(), object.key()), EventPayload::Acl(object));
     }
 }
 

@@ -13,7 +13,7 @@ use nomadd_model::{Allocation, AllocationId, DesiredTransition, NodeId};
 
 use super::{Applier, summaries, versions};
 use crate::command::AllocationDesiredTransitions;
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::Response;
 use crate::usage::ComparableResources;
@@ -52,12 +52,12 @@ impl Applier<'_> {
             self.notify_node(node, id);
         }
         if new.client_status.is_terminal() {
-            self.drop_services(id);
+            self.remove_allocation_services(id);
         }
         self.update_usage(old.as_deref(), &new, new_footprint);
         self.update_indexes(&key, old.as_deref(), &new);
         let new = Arc::new(new);
-        self.record_written(&new);
+        self.remember_written_allocation(&new);
         self.state.allocations.insert(id, new);
         self.mark_key_changed(WatchKey::Allocation(id));
         self.mark_key_changed(WatchKey::NodeAllocations(node));
@@ -130,7 +130,7 @@ impl Applier<'_> {
 
     fn update_indexes(&mut self, key: &NamespacedKey, old: Option<&Allocation>, new: &Allocation) {
         let index = self.index;
-        let record = self.record_mut(key);
+        let record = self.job_record_mut(key);
         let record_id = record.record_id;
         let version = (new.job_create_index, new.job_version);
         let old_version = old.map(|old| (old.job_create_index, old.job_version));
@@ -141,16 +141,16 @@ impl Applier<'_> {
             }
         }
         if old.is_none() {
-            record.allocations += 1;
+            record.allocation_count += 1;
         }
-        record.has_history = true;
+        record.was_ever_scheduled = true;
         match (old.is_some_and(is_live), is_live(new)) {
             (false, true) => record.live_allocations += 1,
             (true, false) => record.live_allocations = record.live_allocations.saturating_sub(1),
             _ => {}
         }
         let summary_changed = summaries::count_allocation(record, old, new, index);
-        let touched = self.touch_job(key);
+        let touched = self.mark_job_changed(key);
         touched.allocations = true;
         touched.summary |= summary_changed;
 
@@ -182,9 +182,9 @@ impl Applier<'_> {
             return false;
         }
         let key = NamespacedKey::new(&old.namespace, &old.job_id);
-        let record = self.record_mut(&key);
+        let record = self.job_record_mut(&key);
         let record_id = record.record_id;
-        record.allocations = record.allocations.saturating_sub(1);
+        record.allocation_count = record.allocation_count.saturating_sub(1);
         if is_live(&old) {
             record.live_allocations = record.live_allocations.saturating_sub(1);
         }
@@ -194,9 +194,9 @@ impl Applier<'_> {
         self.state.allocations_by_evaluation.remove(&(old.eval_id, id));
         self.state.allocations_by_deployment.remove(&(old.deployment_id, id));
         self.state.released_allocations.remove(&id);
-        self.drop_services(id);
+        self.remove_allocation_services(id);
         self.state.allocations.remove(&id);
-        self.touch_job(&key).allocations = true;
+        self.mark_job_changed(&key).allocations = true;
         self.mark_key_changed(WatchKey::Allocation(id));
         self.mark_key_changed(WatchKey::NodeAllocations(old.node_id));
         self.notify_node(old.node_id, id);
@@ -219,7 +219,7 @@ impl Applier<'_> {
             if changed {
                 count += 1;
                 self.mark_table_changed(Table::Allocations);
-                self.emit_event(EventKind::AllocationUpdateDesiredStatus, Subject::Allocation(entry.id));
+                self.emit_event(EventKind::AllocationUpdateDesiredStatus, EventSubject::Allocation(entry.id));
             }
         }
         self.upsert_evaluations(command.evaluations);

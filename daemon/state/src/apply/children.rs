@@ -7,7 +7,7 @@ use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus, Job, SharedStr, T
 
 use super::{Applier, jobs};
 use crate::command::{JobDispatch, PeriodicLaunch};
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{ChildOutcome, Refused, Response};
 use crate::table::children::{has_active_schedule, is_dispatchable};
@@ -32,7 +32,7 @@ impl Applier<'_> {
                 return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Duplicate));
             }
             // A skipped launch time is stored too, or the next leader would launch it late.
-            self.record_mut(&NamespacedKey::new(&namespace, &parent_id)).last_launch = time;
+            self.job_record_mut(&NamespacedKey::new(&namespace, &parent_id)).last_launch = time;
         }
         if let Some(existing) = self.state.job(&key.namespace, &key.id).cloned() {
             // Two launches in one second are the same child. An operator still gets an evaluation to follow.
@@ -91,11 +91,11 @@ impl Applier<'_> {
     }
 
     /// Restarts the schedule of a job whose new version enables or changes its periodic launches.
-    pub(crate) fn restart_schedule(&mut self, key: &NamespacedKey, old: Option<&Job>, new: &Job) {
+    pub(crate) fn restart_periodic_schedule(&mut self, key: &NamespacedKey, old: Option<&Job>, new: &Job) {
         let is_unchanged = old.is_some_and(|old| has_active_schedule(old) && old.periodic == new.periodic);
         if has_active_schedule(new) && !is_unchanged {
             let now = self.now;
-            let record = self.record_mut(key);
+            let record = self.job_record_mut(key);
             // The clock may have been set back since the last launch.
             record.last_launch = record.last_launch.max(now);
         }
@@ -124,7 +124,7 @@ impl Applier<'_> {
         let evaluation_id = if child.periodic.is_some() { EvaluationId::NONE } else { evaluation_id };
         let evaluation = new_evaluation(&child, evaluation_id, trigger);
         self.put_job(key, Arc::new(child), None, 0);
-        self.emit_event(EventKind::JobRegistered, Subject::Job(key.clone()));
+        self.emit_event(EventKind::JobRegistered, EventSubject::Job(key.clone()));
         self.upsert_evaluations([evaluation]);
         self.child_response(key, evaluation_id, ChildOutcome::Created)
     }

@@ -10,7 +10,7 @@ use nomadd_model::{Allocation, DeploymentId, NodeId, SharedStr, TaskState};
 
 use super::Applier;
 use crate::command::{AllocationClientUpdate, AllocationClientUpdates};
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::response::Response;
 use crate::watch::Table;
 
@@ -29,7 +29,7 @@ impl Applier<'_> {
                 }
                 // Snapshots store sequence numbers with their nodes, so a removed node must not have one.
                 if self.state.nodes.contains_key(&old.node_id) {
-                    self.state.update_sequences.insert(old.node_id, update.sequence);
+                    self.state.allocation_update_sequences.insert(old.node_id, update.sequence);
                 }
                 accepted_batches.insert((old.node_id, update.sequence));
             }
@@ -93,7 +93,7 @@ impl Applier<'_> {
             self.replace_services(&new, services);
         }
         self.put_allocation(Some(old), new, None);
-        self.emit_event(EventKind::AllocationUpdated, Subject::Allocation(id));
+        self.emit_event(EventKind::AllocationUpdated, EventSubject::Allocation(id));
     }
 
     /// Records that a disconnected node has updated its allocations.
@@ -128,7 +128,7 @@ impl Applier<'_> {
         let canary = new.deployment_status.as_ref().is_some_and(|status| status.canary);
         let health_time = new.deployment_status.as_ref().map(|status| status.timestamp).unwrap_or_default();
         let now = self.now;
-        self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(new.deployment_id));
+        self.emit_event(EventKind::DeploymentStatusUpdate, EventSubject::Deployment(new.deployment_id));
         self.modify_deployment(new.deployment_id, |deployment| {
             let Some(group) = deployment.task_groups.get_mut(&new.task_group) else { return };
             if is_new_member {
@@ -168,11 +168,11 @@ impl Applier<'_> {
         let is_active = deployment.status.is_active();
         let key = crate::key::NamespacedKey::new(&deployment.namespace, &deployment.job_id);
         if was_active != is_active
-            && let Some(record) = self.existing_record_mut(&key)
+            && let Some(record) = self.existing_job_record_mut(&key)
         {
             super::evaluations::adjust_count(&mut record.active_deployments, was_active, is_active);
         }
-        self.touch_job(&key).deployments = true;
+        self.mark_job_changed(&key).deployments = true;
         self.mark_key_changed(crate::watch::WatchKey::Deployment(id));
         true
     }

@@ -11,7 +11,7 @@ use crate::claim::{ClaimPhase, ReleaseAction, StoredClaim};
 use crate::command::{
     CsiClaimRelease, CsiClaimTake, CsiVolumeDeleting, CsiVolumeDeregister, CsiVolumeUpsert, ReleaseStep,
 };
-use crate::event::{EventKind, Payload, Subject};
+use crate::event::{EventKind, EventPayload, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::table::csi::StoredCsiVolume;
@@ -80,8 +80,8 @@ impl Applier<'_> {
             return Err(self.volume_in_use_error(&stored, claim));
         }
         self.remove_csi_volume(&stored.key());
-        self.csi_volume_changed(&stored, EventKind::CsiVolumeDeregistered);
-        Ok(self.ok())
+        self.mark_csi_volume_changed(&stored, EventKind::CsiVolumeDeregistered);
+        Ok(self.ok_response())
     }
 
     pub(crate) fn csi_claim_take(&mut self, command: &CsiClaimTake) -> Result<Response, Refused> {
@@ -102,7 +102,7 @@ impl Applier<'_> {
         let modes = stored.resolve_modes(access_mode, attachment_mode, *read_only).map_err(reject)?;
         match stored.claim(*alloc_id) {
             Some(existing) if existing.phase == ClaimPhase::Taken && (*read_only || !existing.read_only) => {
-                return Ok(self.ok());
+                return Ok(self.ok_response());
             }
             // A detach may be in progress, and it would undo the new attach.
             Some(existing) if existing.phase == ClaimPhase::NodeDetached => {
@@ -145,11 +145,11 @@ impl Applier<'_> {
 
     pub(crate) fn csi_claim_release(&mut self, command: CsiClaimRelease) -> Result<Response, Refused> {
         let CsiClaimRelease { namespace, volume_id, alloc_id, claim_index, step, error } = command;
-        let Ok(mut stored) = self.load_csi_volume(&namespace, &volume_id) else { return Ok(self.ok()) };
+        let Ok(mut stored) = self.load_csi_volume(&namespace, &volume_id) else { return Ok(self.ok_response()) };
         let is_target = |claim: &StoredClaim| {
             claim.alloc_id == alloc_id && claim_index.is_none_or(|index| index == claim.create_index)
         };
-        let Some(position) = stored.claims.iter().position(is_target) else { return Ok(self.ok()) };
+        let Some(position) = stored.claims.iter().position(is_target) else { return Ok(self.ok_response()) };
         let old = &stored.claims[position];
         let next_action = self.state.next_release_action(&stored, old, self.now);
         let advance_to = |phase| {
@@ -175,7 +175,7 @@ impl Applier<'_> {
             }
         };
         match new {
-            Some(new) if new == *old => return Ok(self.ok()),
+            Some(new) if new == *old => return Ok(self.ok_response()),
             Some(new) => stored.claims[position] = new,
             None => drop(stored.claims.remove(position)),
         }
@@ -205,17 +205,17 @@ impl Applier<'_> {
         stored.volume.modify_index = self.index;
         stored.volume.modify_time = self.now.unix_nanos();
         self.remove_csi_volume(&stored.key());
-        self.csi_volume_changed(&stored, kind);
+        self.mark_csi_volume_changed(&stored, kind);
         self.state.insert_csi_volume(stored);
-        self.ok()
+        self.ok_response()
     }
 
-    fn csi_volume_changed(&mut self, stored: &StoredCsiVolume, kind: EventKind) {
+    fn mark_csi_volume_changed(&mut self, stored: &StoredCsiVolume, kind: EventKind) {
         self.mark_table_changed(Table::CsiVolumes);
         self.emit_event_with_payload(
             kind,
-            Subject::CsiVolume(stored.key()),
-            Payload::CsiVolume(Arc::new(stored.to_api())),
+            EventSubject::CsiVolume(stored.key()),
+            EventPayload::CsiVolume(Arc::new(stored.to_api())),
         );
     }
 }

@@ -21,10 +21,10 @@ impl Applier<'_> {
     }
 
     /// Unblocks the job and its dependents if one of their groups no longer has to wait.
-    pub(crate) fn wake_dependents(&mut self, key: &NamespacedKey, touched: JobChanges) {
+    pub(crate) fn wake_dependents(&mut self, key: &NamespacedKey, changes: JobChanges) {
         let state = &*self.state;
         // A new version may have dropped the `depends_on` blocks that made the job wait.
-        let may_wait = touched.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
+        let may_wait = changes.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
         let mut evaluator = DependencyEvaluator::new(state);
         let mut woken = Vec::new();
         for waiter in state.dependents(key).chain(may_wait.then_some(key)) {
@@ -60,11 +60,11 @@ impl Applier<'_> {
                 }
             }
         });
-        self.emit_event(crate::EventKind::DeploymentStatusUpdate, crate::Subject::Deployment(id));
+        self.emit_event(crate::EventKind::DeploymentStatusUpdate, crate::EventSubject::Deployment(id));
     }
 
     /// Cancels the earlier waiting evaluations of a job that has a new one.
-    pub(crate) fn supersede_waiting(&mut self, new: &Evaluation) {
+    pub(crate) fn cancel_earlier_waiting_evaluations(&mut self, new: &Evaluation) {
         let superseded = self.state.waiting_evaluations(&new.namespace, &new.job_id).filter(|other| other.id != new.id);
         for evaluation in superseded.map(|other| Evaluation::clone(other)).collect::<Vec<_>>() {
             let status_description = "canceled after more recent eval was processed".into();
@@ -76,15 +76,17 @@ impl Applier<'_> {
     /// summary.
     pub(crate) fn record_failed_groups(&mut self, key: &NamespacedKey, evaluation: &Evaluation) {
         let Some(record) = self.state.jobs.get(key) else { return };
-        if evaluation.status != EvaluationStatus::Complete || record.failed_groups == evaluation.failed_groups {
+        if evaluation.status != EvaluationStatus::Complete
+            || record.dependency_failed_groups == evaluation.failed_groups
+        {
             return;
         }
         let Some(job) = record.job.clone().filter(|job| job.job_modify_index <= evaluation.snapshot_index) else {
             return;
         };
         let index = self.index;
-        let record = self.record_mut(key);
-        let before = std::mem::replace(&mut record.failed_groups, evaluation.failed_groups.clone());
+        let record = self.job_record_mut(key);
+        let before = std::mem::replace(&mut record.dependency_failed_groups, evaluation.failed_groups.clone());
         if let Some(summary) = record.summary.as_mut().map(Arc::make_mut) {
             for group in
                 evaluation.failed_groups.iter().filter(|name| !before.contains(name)).filter_map(|name| job.group(name))
@@ -93,6 +95,6 @@ impl Applier<'_> {
             }
             summary.modify_index = index;
         }
-        self.touch_job(key).summary = true;
+        self.mark_job_changed(key).summary = true;
     }
 }

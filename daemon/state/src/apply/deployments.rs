@@ -9,7 +9,7 @@ use nomadd_model::{
 use super::evaluations::adjust_count;
 use super::{Applier, jobs};
 use crate::command::{DeploymentAllocHealth, DeploymentDelete, DeploymentPromote, DeploymentStatusSet};
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
@@ -49,18 +49,18 @@ impl Applier<'_> {
             new.status = old.status;
             new.status_description.clone_from(&old.status_description);
         }
-        let record = self.record_mut(&key);
+        let record = self.job_record_mut(&key);
         let record_id = record.record_id;
-        record.deployments += u32::from(old.is_none());
+        record.deployment_count += u32::from(old.is_none());
         let was_active = old.as_ref().is_some_and(|old| old.status.is_active());
         adjust_count(&mut record.active_deployments, was_active, new.status.is_active());
         if old.is_none() {
             self.state.deployments_by_job.insert((record_id, new.create_index, id));
         }
         self.state.deployments.insert(id, Arc::new(new));
-        self.touch_job(&key).deployments = true;
+        self.mark_job_changed(&key).deployments = true;
         self.mark_key_changed(WatchKey::Deployment(id));
-        self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(id));
+        self.emit_event(EventKind::DeploymentStatusUpdate, EventSubject::Deployment(id));
     }
 
     /// Sets the status of an active deployment, and returns whether it did. Success marks the job version stable.
@@ -84,7 +84,7 @@ impl Applier<'_> {
             let key = NamespacedKey::new(&deployment.namespace, &deployment.job_id);
             self.set_stable(&key, Some(deployment.job_create_index), deployment.job_version, true);
         }
-        self.emit_event(EventKind::DeploymentStatusUpdate, Subject::Deployment(update.deployment_id));
+        self.emit_event(EventKind::DeploymentStatusUpdate, EventSubject::Deployment(update.deployment_id));
         true
     }
 
@@ -109,7 +109,7 @@ impl Applier<'_> {
             self.job_register(revert);
         }
         self.upsert_evaluations(evaluation);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn deployment_promote(&mut self, command: DeploymentPromote) -> Response {
@@ -135,7 +135,7 @@ impl Applier<'_> {
         for (name, group) in
             deployment.task_groups.iter().filter(|(name, group)| selected.contains(name) && !group.promoted)
         {
-            let healthy = self.state.healthy_canaries(group);
+            let healthy = self.state.healthy_canary_count(group);
             if healthy < group.desired_canaries {
                 return reject(format!(
                     "Task group {name:?} has {healthy}/{} healthy allocations",
@@ -170,12 +170,12 @@ impl Applier<'_> {
                 allocation.alloc_modify_index = index;
             });
             if changed {
-                self.emit_event(EventKind::DeploymentPromotion, Subject::Allocation(canary));
+                self.emit_event(EventKind::DeploymentPromotion, EventSubject::Allocation(canary));
             }
         }
-        self.emit_event(EventKind::DeploymentPromotion, Subject::Deployment(id));
+        self.emit_event(EventKind::DeploymentPromotion, EventSubject::Deployment(id));
         self.upsert_evaluations(evaluation);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn deployment_alloc_health(&mut self, command: DeploymentAllocHealth) -> Response {
@@ -197,7 +197,7 @@ impl Applier<'_> {
             new.modify_index = self.index;
             self.update_health_counts(Some(&old), &new);
             self.put_allocation(Some(old), new, None);
-            self.emit_event(EventKind::DeploymentAllocHealth, Subject::Allocation(alloc_id));
+            self.emit_event(EventKind::DeploymentAllocHealth, EventSubject::Allocation(alloc_id));
         }
         if let Some(update) = update.filter(|update| update.deployment_id == id) {
             self.update_deployment_status(&update);
@@ -205,9 +205,9 @@ impl Applier<'_> {
         if let Some(revert) = revert {
             self.job_register(revert);
         }
-        self.emit_event(EventKind::DeploymentAllocHealth, Subject::Deployment(id));
+        self.emit_event(EventKind::DeploymentAllocHealth, EventSubject::Deployment(id));
         self.upsert_evaluations(evaluation);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn deployment_delete(&mut self, command: &DeploymentDelete) -> Response {
@@ -219,11 +219,11 @@ impl Applier<'_> {
             }
             self.state.deployments.remove(id);
             let key = NamespacedKey::new(&deployment.namespace, &deployment.job_id);
-            let record = self.record_mut(&key);
-            record.deployments = record.deployments.saturating_sub(1);
+            let record = self.job_record_mut(&key);
+            record.deployment_count = record.deployment_count.saturating_sub(1);
             let record_id = record.record_id;
             self.state.deployments_by_job.remove(&(record_id, deployment.create_index, *id));
-            self.touch_job(&key).deployments = true;
+            self.mark_job_changed(&key).deployments = true;
             self.mark_changed(Table::Deployments, WatchKey::Deployment(*id));
             count += 1;
         }

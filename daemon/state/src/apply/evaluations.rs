@@ -6,7 +6,7 @@ use nomadd_model::{Evaluation, EvaluationId, EvaluationStatus};
 
 use super::Applier;
 use crate::command::EvaluationDelete;
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::Response;
 use crate::watch::WatchKey;
@@ -19,7 +19,7 @@ impl Applier<'_> {
             let all_placed = evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty();
             let id = evaluation.id;
             if evaluation.status == EvaluationStatus::Blocked && !evaluation.waiting_groups.is_empty() {
-                self.supersede_waiting(&evaluation);
+                self.cancel_earlier_waiting_evaluations(&evaluation);
             }
             self.put_evaluation(evaluation);
             if all_placed {
@@ -48,15 +48,15 @@ impl Applier<'_> {
             new.create_time = old.as_ref().map_or(nanos, |old| old.create_time);
         }
         new.modify_time = nanos;
-        let record = self.record_mut(&key);
+        let record = self.job_record_mut(&key);
         if new.job_modify_index == 0 {
             new.job_modify_index = record.job.as_ref().map_or(0, |job| job.job_modify_index);
         }
         let record_id = record.record_id;
         let is_live = |evaluation: &Evaluation| !evaluation.status.is_terminal();
         let is_blocked = |evaluation: &Evaluation| evaluation.status == EvaluationStatus::Blocked;
-        record.evaluations += u32::from(old.is_none());
-        record.has_history = true;
+        record.evaluation_count += u32::from(old.is_none());
+        record.was_ever_scheduled = true;
         adjust_count(&mut record.live_evaluations, old.as_deref().is_some_and(is_live), is_live(&new));
         adjust_count(&mut record.blocked_evaluations, old.as_deref().is_some_and(is_blocked), is_blocked(&new));
         if old.is_none() {
@@ -65,9 +65,9 @@ impl Applier<'_> {
         self.update_queued_counts(&key, &new);
         self.record_failed_groups(&key, &new);
         self.state.evaluations.insert(id, Arc::new(new));
-        self.touch_job(&key).evaluations = true;
+        self.mark_job_changed(&key).evaluations = true;
         self.mark_key_changed(WatchKey::Evaluation(id));
-        self.emit_event(EventKind::EvaluationUpdated, Subject::Evaluation(id));
+        self.emit_event(EventKind::EvaluationUpdated, EventSubject::Evaluation(id));
     }
 
     /// Cancels a job's blocked evaluations after another evaluation has placed everything.
@@ -94,13 +94,13 @@ impl Applier<'_> {
         for id in &command.evaluations {
             let Some(old) = self.state.evaluations.remove(id) else { continue };
             let key = NamespacedKey::new(&old.namespace, &old.job_id);
-            let record = self.record_mut(&key);
-            record.evaluations = record.evaluations.saturating_sub(1);
+            let record = self.job_record_mut(&key);
+            record.evaluation_count = record.evaluation_count.saturating_sub(1);
             adjust_count(&mut record.live_evaluations, !old.status.is_terminal(), false);
             adjust_count(&mut record.blocked_evaluations, old.status == EvaluationStatus::Blocked, false);
             let record_id = record.record_id;
             self.state.evaluations_by_job.remove(&(record_id, *id));
-            self.touch_job(&key).evaluations = true;
+            self.mark_job_changed(&key).evaluations = true;
             self.mark_key_changed(WatchKey::Evaluation(*id));
             count += 1;
         }

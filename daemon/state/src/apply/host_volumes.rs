@@ -11,10 +11,12 @@ use nomadd_model::{Allocation, AllocationId, HostVolume, Job, NodeId, ObjectId, 
 use super::placements::PendingPlacement;
 use super::{Applier, jobs};
 use crate::command::{HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, StickyClaimDelete};
-use crate::event::{EventKind, Payload, Subject};
+use crate::event::{EventKind, EventPayload, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
-use crate::table::host_volumes::{StoredHostVolume, allocation_index, host_requests_conflict, sticky_key};
+use crate::table::host_volumes::{
+    StoredHostVolume, allocation_name_index, host_volume_requests_conflict, sticky_claim_key,
+};
 use crate::watch::Table;
 
 impl Applier<'_> {
@@ -46,7 +48,7 @@ impl Applier<'_> {
         self.host_volume_changed(&stored, EventKind::HostVolumeRegistered);
         self.state.insert_host_volume(stored);
         using_allocations.iter().for_each(|user| self.record_sticky_claims(user));
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 
     fn check_new_host_volume(&self, new: &StoredHostVolume) -> Result<(), Refused> {
@@ -104,7 +106,7 @@ impl Applier<'_> {
         stored.volume.modify_index = self.index;
         self.host_volume_changed(&stored, EventKind::HostVolumeRegistered);
         self.state.insert_host_volume(stored);
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 
     pub(crate) fn host_volume_delete(&mut self, command: &HostVolumeDelete) -> Result<Response, Refused> {
@@ -121,7 +123,7 @@ impl Applier<'_> {
         };
         self.remove_sticky_claims(self.state.sticky_claims().filter(is_for_volume).cloned().collect());
         self.host_volume_changed(&stored, EventKind::HostVolumeDeleted);
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 
     pub(crate) fn sticky_claim_delete(&mut self, command: &StickyClaimDelete) -> Result<Response, Refused> {
@@ -132,7 +134,7 @@ impl Applier<'_> {
         let stored = self.load_host_volume(namespace, &claim.volume_id)?;
         self.remove_sticky_claims(vec![claim]);
         self.host_volume_changed(&stored, EventKind::HostVolumeClaimDeleted);
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 
     /// Removes the sticky claims of a job that is being removed.
@@ -142,7 +144,7 @@ impl Applier<'_> {
 
     fn remove_sticky_claims(&mut self, claims: Vec<Arc<TaskGroupHostVolumeClaim>>) {
         for claim in claims {
-            self.state.sticky_claims.remove(&sticky_key(&claim));
+            self.state.sticky_claims.remove(&sticky_claim_key(&claim));
             self.mark_table_changed(Table::StickyClaims);
         }
     }
@@ -156,7 +158,7 @@ impl Applier<'_> {
         let Some(job) = job.filter(|job| job.create_index == allocation.job_create_index).cloned() else { return };
         let requests = job.group(&allocation.task_group).into_iter().flat_map(|group| group.volumes.values());
         for request in requests.filter(|request| request.sticky && !request.is_csi()) {
-            let name = request.source_for(allocation_index(allocation));
+            let name = request.source_for(allocation_name_index(allocation));
             let found = self.state.host_volume_on_node(allocation.node_id, &name);
             let Some(stored) = found.filter(|stored| *stored.volume.namespace == *job.namespace) else { continue };
             let mut claim = TaskGroupHostVolumeClaim {
@@ -170,7 +172,7 @@ impl Applier<'_> {
                 volume_id: stored.volume.id.clone(),
                 volume_name: name,
             };
-            let key = sticky_key(&claim);
+            let key = sticky_claim_key(&claim);
             if let Some(old) = self.state.sticky_claims.get(&key) {
                 (claim.id, claim.create_index) = (old.id.clone(), old.create_index);
             }
@@ -210,10 +212,10 @@ impl Applier<'_> {
                 // A client starts an allocation only after its predecessor of the same name is terminal.
                 let is_replaced = |other: &Allocation| {
                     (other.desired_status.is_terminal() || stopping.contains(&other.id))
-                        && (&other.job_id, &other.task_group, allocation_index(other))
+                        && (&other.job_id, &other.task_group, allocation_name_index(other))
                             == (&job.id, &pending.group, index)
                 };
-                let conflicts_with = |other: &VolumeRequest| host_requests_conflict(request, other);
+                let conflicts_with = |other: &VolumeRequest| host_volume_requests_conflict(request, other);
                 let conflicts_in_plan = planned
                     .iter()
                     .any(|(used_by, used_name, other)| *used_by != id && *used_name == name && conflicts_with(other));
@@ -236,7 +238,11 @@ impl Applier<'_> {
     fn host_volume_changed(&mut self, stored: &StoredHostVolume, kind: EventKind) {
         let volume = HostVolume { state: self.state.host_volume_state(stored).to_owned(), ..stored.volume.clone() };
         self.mark_table_changed(Table::HostVolumes);
-        self.emit_event_with_payload(kind, Subject::HostVolume(stored.key()), Payload::HostVolume(Arc::new(volume)));
+        self.emit_event_with_payload(
+            kind,
+            EventSubject::HostVolume(stored.key()),
+            EventPayload::HostVolume(Arc::new(volume)),
+        );
     }
 }
 

@@ -10,7 +10,7 @@ use nomadd_model::{AllocationId, Job, JobStatus, SharedStr, Time};
 
 use super::{Applier, summaries, versions};
 use crate::command::{CommandSet, JobDelete, JobDeregister, JobRegister};
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
@@ -57,11 +57,11 @@ impl Applier<'_> {
                 return Response::Refused(refused);
             }
             self.put_job(&key, job, existing.as_ref(), tracked_versions);
-            if let (Some(submission), Some(record)) = (submission, self.existing_record_mut(&key)) {
+            if let (Some(submission), Some(record)) = (submission, self.existing_job_record_mut(&key)) {
                 let version = record.job.as_ref().map_or(0, |job| job.version);
                 record.submissions.insert(version, Arc::new(submission));
             }
-            self.emit_event(EventKind::JobRegistered, Subject::Job(key.clone()));
+            self.emit_event(EventKind::JobRegistered, EventSubject::Job(key.clone()));
         }
         self.upsert_evaluations(evaluation);
         self.job_response(&key, changed)
@@ -90,11 +90,12 @@ impl Applier<'_> {
         let (status, parent) = (job.status, job.parent_id.clone());
         existing.iter().for_each(|old| self.unindex_job(old));
         self.state.index_job(&job);
-        self.restart_schedule(key, existing.map(AsRef::as_ref), &job);
+        self.restart_periodic_schedule(key, existing.map(AsRef::as_ref), &job);
         // Children outlive a purge of their parent, and `prohibit_overlap` relies on their counts.
-        let inherited_counts = (existing.is_none() && crate::is_parent(&job)).then(|| self.state.count_children(key));
-        let record = self.record_mut(key);
-        record.failed_groups.clear();
+        let inherited_counts =
+            (existing.is_none() && crate::is_parent_job(&job)).then(|| self.state.count_children(key));
+        let record = self.job_record_mut(key);
+        record.dependency_failed_groups.clear();
         match &mut record.summary {
             Some(summary) if existing.is_some() => summaries::add_groups(Arc::make_mut(summary), &job, index),
             summary => *summary = Some(Arc::new(summaries::empty_summary(&job, index))),
@@ -103,13 +104,13 @@ impl Applier<'_> {
             Arc::make_mut(summary).children = Some(children);
         }
         if existing.is_none() {
-            record.has_history = false;
+            record.was_ever_scheduled = false;
             record.submissions.clear();
             record.scaling_events.clear();
         }
-        versions::push(record, job, tracked_versions);
+        versions::push_current_version(record, job, tracked_versions);
         self.change_parent(key, status, existing.map_or("", |job| job.parent_id.as_str()), &parent);
-        let touched = self.touch_job(key);
+        let touched = self.mark_job_changed(key);
         touched.job = true;
         touched.summary = true;
     }
@@ -127,7 +128,7 @@ impl Applier<'_> {
         let source = self.state.job_submission(&key.namespace, &key.id, current.version).cloned();
         let source = source.filter(|_| self.state.command_set >= CommandSet::SECOND);
         self.put_job(key, Arc::new(job), Some(current), tracked_versions);
-        if let (Some(source), Some(record)) = (source, self.existing_record_mut(key)) {
+        if let (Some(source), Some(record)) = (source, self.existing_job_record_mut(key)) {
             record.submissions.insert(current.version.saturating_add(1), source);
         }
     }
@@ -141,13 +142,13 @@ impl Applier<'_> {
             |parent: &str| (NamespacedKey { namespace: key.namespace.clone(), id: parent.into() }, key.clone());
         if !old_parent.is_empty() {
             let index_entry = entry_for(old_parent);
-            self.state.children.remove(&index_entry);
+            self.state.child_jobs.remove(&index_entry);
             self.update_child_counts(&index_entry.0, Some(status), None);
         }
         if !new_parent.is_empty() {
             let index_entry = entry_for(new_parent);
             self.update_child_counts(&index_entry.0, None, Some(status));
-            self.state.children.insert(index_entry);
+            self.state.child_jobs.insert(index_entry);
         }
     }
 
@@ -176,7 +177,7 @@ impl Applier<'_> {
         let changed = purge || !job.stop;
         if purge {
             self.remove_job(&key);
-            self.emit_event(EventKind::JobDeregistered, Subject::DeletedJob(job));
+            self.emit_event(EventKind::JobDeregistered, EventSubject::DeletedJob(job));
         } else if changed {
             let mut stopped = (*job).clone();
             stopped.stop = true;
@@ -184,7 +185,7 @@ impl Applier<'_> {
                 stopped.submit_time = submit_time;
             }
             self.put_derived_version(&key, stopped, &job, 0);
-            self.emit_event(EventKind::JobDeregistered, Subject::Job(key.clone()));
+            self.emit_event(EventKind::JobDeregistered, EventSubject::Job(key.clone()));
         }
         self.upsert_evaluations(evaluation);
         self.job_response(&key, changed)
@@ -214,16 +215,16 @@ impl Applier<'_> {
     /// Removes a job with its versions, summary, submissions and scaling events. Its allocations, evaluations and
     /// deployments remain until garbage collection.
     fn remove_job(&mut self, key: &NamespacedKey) {
-        let Some(record) = self.existing_record_mut(key) else { return };
+        let Some(record) = self.existing_job_record_mut(key) else { return };
         let Some(job) = record.job.take() else { return };
         versions::clear_history(record);
         record.summary = None;
         record.submissions.clear();
         record.scaling_events.clear();
-        record.has_history = false;
+        record.was_ever_scheduled = false;
         record.last_plan_index = 0;
         record.last_launch = Time::default();
-        record.failed_groups.clear();
+        record.dependency_failed_groups.clear();
         self.unindex_job(&job);
         self.change_parent(key, job.status, &job.parent_id, "");
         if !job.parent_id.is_empty() {
@@ -231,7 +232,7 @@ impl Applier<'_> {
             self.update_child_counts(&NamespacedKey::new(&key.namespace, &job.parent_id), None, Some(JobStatus::Dead));
         }
         self.drop_sticky_claims(key);
-        let touched = self.touch_job(key);
+        let touched = self.mark_job_changed(key);
         touched.job = true;
         touched.summary = true;
         self.mark_table_changed(Table::Scaling);
@@ -248,7 +249,7 @@ impl Applier<'_> {
                 continue;
             }
             self.remove_job(&deletion.key);
-            self.emit_event(EventKind::JobBatchDeregistered, Subject::DeletedJob(job));
+            self.emit_event(EventKind::JobBatchDeregistered, EventSubject::DeletedJob(job));
             count += 1;
         }
         Response::Count { index: self.index, count }

@@ -13,14 +13,14 @@ use crate::watch::{Table, WatchKey};
 impl Applier<'_> {
     pub(crate) fn kv_set(&mut self, command: KvSet) -> Result<Response, Refused> {
         let KvSet { key, flags, value, check_index } = command;
-        self.check_root_key(&value)?;
+        self.require_root_key_exists(&value)?;
         let old = self.state.kv(&key);
         check_cas_index(&key, check_index, old.map_or(0, |old| old.modify_index))?;
         let create_index = old.map_or(self.index, |old| old.create_index);
         let entry = StoredKv { key: key.clone(), flags, value, create_index, modify_index: self.index };
         self.state.kv.insert(key.clone(), Arc::new(entry));
         self.mark_changed(Table::Kv, WatchKey::Kv(key));
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 
     pub(crate) fn kv_delete(&mut self, command: KvDelete) -> Result<Response, Refused> {
@@ -40,7 +40,7 @@ impl Applier<'_> {
             self.state.kv.remove(&key);
             self.mark_changed(Table::Kv, WatchKey::Kv(key));
         }
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 }
 

@@ -10,7 +10,7 @@ use nomadd_model::{Eligibility, Node, NodeEvent, NodeId, NodePool, NodeStatus, S
 use super::{Applier, jobs};
 use crate::class::computed_class;
 use crate::command::{NodeDeregister, NodeDrainSet, NodeEligibilitySet, NodeEvents, NodeRegister, NodeStatusSet};
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::response::{Refused, Response};
 use crate::table::nodes::NodeRecord;
 use crate::table::settings::NODE_IDENTITY_TTL;
@@ -85,9 +85,9 @@ impl Applier<'_> {
         self.state.nodes.insert(id, Arc::new(record));
         self.update_catalog_node(id, existing.as_ref().map(|existing| &*existing.node));
         self.mark_changed(Table::Nodes, WatchKey::Node(id));
-        self.emit_event(EventKind::NodeRegistration, Subject::Node(id));
+        self.emit_event(EventKind::NodeRegistration, EventSubject::Node(id));
         self.upsert_evaluations(evaluations);
-        self.ok()
+        self.ok_response()
     }
 
     /// Recomputes the usage of a node that registers again after it was removed.
@@ -115,18 +115,18 @@ impl Applier<'_> {
         };
         self.state.node_pools.insert(name.clone(), Arc::new(pool));
         self.mark_table_changed(Table::NodePools);
-        self.emit_event(EventKind::NodePoolUpserted, Subject::NodePool(name.clone()));
+        self.emit_event(EventKind::NodePoolUpserted, EventSubject::NodePool(name.clone()));
     }
 
     pub(crate) fn node_deregister(&mut self, command: NodeDeregister) -> Response {
         let mut count = 0;
         for id in command.ids {
             let Some(record) = self.state.nodes.remove(&id) else { continue };
-            self.state.update_sequences.remove(&id);
+            self.state.allocation_update_sequences.remove(&id);
             self.update_catalog_node(id, Some(&record.node));
             count += 1;
             self.mark_changed(Table::Nodes, WatchKey::Node(id));
-            self.emit_event(EventKind::NodeDeregistration, Subject::DeletedNode(record.node.clone()));
+            self.emit_event(EventKind::NodeDeregistration, EventSubject::DeletedNode(record.node.clone()));
         }
         self.upsert_evaluations(command.evaluations);
         Response::Count { index: self.index, count }
@@ -198,7 +198,7 @@ impl Applier<'_> {
             return jobs::not_found_response("node", &id.to_string().into());
         }
         self.upsert_evaluations(evaluations);
-        self.ok()
+        self.ok_response()
     }
 
     /// Modifies a node, and returns whether it exists.
@@ -219,7 +219,7 @@ impl Applier<'_> {
         }
         record.generation = self.index;
         self.mark_changed(Table::Nodes, WatchKey::Node(id));
-        self.emit_event(kind, Subject::Node(id));
+        self.emit_event(kind, EventSubject::Node(id));
         true
     }
 }

@@ -16,7 +16,7 @@ use nomadd_model::{
 
 use super::Applier;
 use super::versions;
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::table::btree_packing_order;
 use crate::usage::ComparableResources;
@@ -54,8 +54,8 @@ impl Applier<'_> {
             let allocation = self.build_allocation(plan, job, pending, &mut name_buffer, node_name);
             let (id, allocation) = (allocation.id, Arc::new(allocation));
             self.record_sticky_claims(&allocation);
-            self.record_written(&allocation);
-            self.emit_event(EventKind::PlanResult, Subject::Allocation(id));
+            self.remember_written_allocation(&allocation);
+            self.emit_event(EventKind::PlanResult, EventSubject::Allocation(id));
             allocations.push((id, allocation));
         }
         self.state.allocations.extend(btree_packing_order(&allocations).cloned());
@@ -111,15 +111,15 @@ impl Applier<'_> {
     /// Counts the placements in the job's record, and returns the record's ID.
     fn count_placements(&mut self, key: &NamespacedKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
         let index = self.index;
-        let record = self.record_mut(key);
+        let record = self.job_record_mut(key);
         let record_id = record.record_id;
         let count = u32::try_from(placed.len()).unwrap_or(u32::MAX);
-        record.has_history = true;
-        record.allocations = record.allocations.saturating_add(count);
+        record.was_ever_scheduled = true;
+        record.allocation_count = record.allocation_count.saturating_add(count);
         record.live_allocations = record.live_allocations.saturating_add(count);
         for same_version in placed.chunk_by(|a, b| a.batch.job_version == b.batch.job_version) {
             let version = same_version.first().and_then(|first| first.batch.job_version).unwrap_or(job.version);
-            versions::pin_many(
+            versions::add_version_pins(
                 record,
                 job.create_index,
                 version,
@@ -140,7 +140,7 @@ impl Applier<'_> {
             }
             summary.modify_index = index;
         }
-        let touched = self.touch_job(key);
+        let touched = self.mark_job_changed(key);
         touched.allocations = true;
         touched.summary |= summary_changed;
         record_id
@@ -220,7 +220,7 @@ impl Applier<'_> {
         }
         let now = self.now;
         for ((id, group), DeploymentAdditions { count, canaries }) in by_group {
-            self.emit_event(EventKind::PlanResult, Subject::Deployment(id));
+            self.emit_event(EventKind::PlanResult, EventSubject::Deployment(id));
             self.modify_deployment(id, |deployment| {
                 let Some(group_state) = deployment.task_groups.get_mut(group) else { return };
                 group_state.placed_allocs = group_state.placed_allocs.saturating_add(count);

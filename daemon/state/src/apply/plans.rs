@@ -413,8 +413,8 @@ impl Applier<'_> {
         }
         if changed {
             let index = self.index;
-            self.record_mut(key).last_plan_index = index;
-            self.touch_job(key);
+            self.job_record_mut(key).last_plan_index = index;
+            self.mark_job_changed(key);
         }
     }
 }

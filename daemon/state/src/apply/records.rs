@@ -10,7 +10,7 @@ use crate::table::jobs::JobRecord;
 
 impl Applier<'_> {
     /// Returns a job's record, creating it if necessary.
-    pub(crate) fn record_mut(&mut self, key: &NamespacedKey) -> &mut JobRecord {
+    pub(crate) fn job_record_mut(&mut self, key: &NamespacedKey) -> &mut JobRecord {
         let next_record_id = &mut self.state.next_record_id;
         match self.state.jobs.entry(key.clone()) {
             Entry::Occupied(entry) => Arc::make_mut(entry.into_mut()),
@@ -23,7 +23,7 @@ impl Applier<'_> {
     }
 
     /// Returns a job's record, if it exists.
-    pub(crate) fn existing_record_mut(&mut self, key: &NamespacedKey) -> Option<&mut JobRecord> {
+    pub(crate) fn existing_job_record_mut(&mut self, key: &NamespacedKey) -> Option<&mut JobRecord> {
         self.state.jobs.get_mut(key).map(Arc::make_mut)
     }
 }

@@ -7,7 +7,7 @@ use nomadd_model::{ScalingEvent, SharedStr};
 
 use super::{Applier, jobs};
 use crate::command::JobScale;
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::Response;
 use crate::watch::Table;
@@ -39,7 +39,7 @@ impl Applier<'_> {
                 scaled.submit_time = submit_time;
             }
             self.put_derived_version(&key, scaled, &job, tracked_versions);
-            self.emit_event(EventKind::JobRegistered, Subject::Job(key.clone()));
+            self.emit_event(EventKind::JobRegistered, EventSubject::Job(key.clone()));
         }
         let event = ScalingEvent {
             count: if changed { count } else { event.count },
@@ -55,11 +55,11 @@ impl Applier<'_> {
     }
 
     fn record_scaling_event(&mut self, key: &NamespacedKey, group: SharedStr, event: ScalingEvent) {
-        let Some(record) = self.existing_record_mut(key) else { return };
+        let Some(record) = self.existing_job_record_mut(key) else { return };
         let events = Arc::make_mut(record.scaling_events.entry(group).or_default());
         events.insert(0, event);
         events.truncate(MAX_SCALING_EVENTS);
         self.mark_table_changed(Table::Scaling);
-        self.touch_job(key).job = true;
+        self.mark_job_changed(key).job = true;
     }
 }

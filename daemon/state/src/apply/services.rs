@@ -1,6 +1,6 @@
 //! Service instances are replaced per allocation, and removed when the allocation becomes terminal.
 //!
-//! A row is the stored form of one instance; `common` gives the fields that it shares with other rows.
+//! A row is the stored form of one instance; `shared_fields` gives the fields that it shares with other rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use nomadd_model::{Allocation, AllocationId, Node, NodeId, ServiceInstance};
 
 use super::{Applier, jobs};
 use crate::command::ServiceDelete;
-use crate::data::catalog_node;
-use crate::event::{EventKind, Payload, Subject};
+use crate::event::{EventKind, EventPayload, EventSubject};
 use crate::response::Response;
+use crate::subscription::catalog_node;
 use crate::table::services::{ServiceKey, ServiceRow};
 use crate::watch::{Table, WatchKey};
 
@@ -51,7 +51,7 @@ impl Applier<'_> {
     }
 
     /// Removes all instances of an allocation.
-    pub(crate) fn drop_services(&mut self, id: AllocationId) {
+    pub(crate) fn remove_allocation_services(&mut self, id: AllocationId) {
         let Some(rows) = self.state.services.by_allocation.get(&id).cloned() else { return };
         rows.iter().for_each(|row| self.deregister_service(row));
     }
@@ -62,11 +62,11 @@ impl Applier<'_> {
         let found = keys
             .iter()
             .flat_map(|key| self.state.services.rows_by_service(key))
-            .find(|row| row.id == *id && row.common().namespace == *namespace)
+            .find(|row| row.id == *id && row.shared_fields().namespace == *namespace)
             .cloned();
         let Some(row) = found else { return jobs::not_found_response("service registration", id) };
         self.deregister_service(&row);
-        self.ok()
+        self.ok_response()
     }
 
     /// Watchers of a service also receive its nodes and their liveness, so a node's services count as changed when the
@@ -96,6 +96,10 @@ impl Applier<'_> {
     }
 
     fn service_event(&mut self, kind: EventKind, instance: ServiceInstance) {
-        self.emit_event_with_payload(kind, Subject::Service(instance.id.clone()), Payload::Service(Arc::new(instance)));
+        self.emit_event_with_payload(
+            kind,
+            EventSubject::Service(instance.id.clone()),
+            EventPayload::Service(Arc::new(instance)),
+        );
     }
 }

@@ -10,9 +10,9 @@ use crate::command::{
     AutopilotConfigurationSet, ClusterIdSet, CommandSet, CommandSetRaise, NamespaceDelete, NamespaceUpsert,
     NodePoolDelete, NodePoolUpsert, Rehearsal, RootKeyDelete, RootKeyUpsert, SchedulerConfigurationSet,
 };
-use crate::event::{EventKind, Payload, Subject};
+use crate::event::{EventKind, EventPayload, EventSubject};
 use crate::response::{Refused, Response};
-use crate::table::by_prefix;
+use crate::table::rows_by_id_prefix;
 use crate::table::settings::{BUILT_IN_POOLS, DEFAULT_NAMESPACE};
 use crate::watch::Table;
 
@@ -38,7 +38,7 @@ impl Applier<'_> {
         config.modify_index = self.index;
         self.state.scheduler_configuration = Arc::new(config);
         self.mark_table_changed(Table::SchedulerConfiguration);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn autopilot_configuration_set(&mut self, command: AutopilotConfigurationSet) -> Response {
@@ -55,7 +55,7 @@ impl Applier<'_> {
         config.create_index = old.map_or(self.index, |old| old.create_index);
         config.modify_index = self.index;
         self.state.autopilot_configuration = Some(Arc::new(config));
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn namespace_upsert(&mut self, command: NamespaceUpsert) -> Response {
@@ -70,7 +70,7 @@ impl Applier<'_> {
             self.state.namespaces.insert(name, Arc::new(namespace));
             self.mark_table_changed(Table::Namespaces);
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn namespace_delete(&mut self, command: &NamespaceDelete) -> Response {
@@ -87,8 +87,8 @@ impl Applier<'_> {
             if self.state.variables_by_prefix(name, "").next().is_some() {
                 return in_use_response("namespace", name, "it has variables");
             }
-            if by_prefix(&self.state.csi_volumes, name, "").next().is_some()
-                || by_prefix(&self.state.host_volumes, name, "").next().is_some()
+            if rows_by_id_prefix(&self.state.csi_volumes, name, "").next().is_some()
+                || rows_by_id_prefix(&self.state.host_volumes, name, "").next().is_some()
             {
                 return in_use_response("namespace", name, "it has volumes");
             }
@@ -97,7 +97,7 @@ impl Applier<'_> {
             self.state.namespaces.remove(name);
             self.mark_table_changed(Table::Namespaces);
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn node_pool_upsert(&mut self, command: NodePoolUpsert) -> Response {
@@ -110,9 +110,9 @@ impl Applier<'_> {
             pool.modify_index = self.index;
             self.state.node_pools.insert(name.clone(), Arc::new(pool));
             self.mark_table_changed(Table::NodePools);
-            self.emit_event(EventKind::NodePoolUpserted, Subject::NodePool(name));
+            self.emit_event(EventKind::NodePoolUpserted, EventSubject::NodePool(name));
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn node_pool_delete(&mut self, command: &NodePoolDelete) -> Response {
@@ -135,11 +135,11 @@ impl Applier<'_> {
             self.mark_table_changed(Table::NodePools);
             self.emit_event_with_payload(
                 EventKind::NodePoolDeleted,
-                Subject::NodePool(name.clone()),
-                Payload::NodePool(pool),
+                EventSubject::NodePool(name.clone()),
+                EventPayload::NodePool(pool),
             );
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn root_key_upsert(&mut self, command: RootKeyUpsert) -> Response {
@@ -169,7 +169,7 @@ impl Applier<'_> {
         }
         self.state.root_keys.insert(id, Arc::new(key));
         self.mark_table_changed(Table::RootKeys);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn root_key_delete(&mut self, command: &RootKeyDelete) -> Response {
@@ -185,15 +185,15 @@ impl Applier<'_> {
         }
         self.state.root_keys.remove(&command.id);
         self.mark_table_changed(Table::RootKeys);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn cluster_id_set(&mut self, command: ClusterIdSet) -> Response {
-        if self.state.cluster.is_none() {
-            self.state.cluster = Some(Arc::new(command));
+        if self.state.cluster_identity.is_none() {
+            self.state.cluster_identity = Some(Arc::new(command));
             self.mark_table_changed(Table::Cluster);
         }
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn command_set_raise(&mut self, command: &CommandSetRaise) -> Response {
@@ -202,11 +202,11 @@ impl Applier<'_> {
             self.state.command_set_2_index = self.index;
         }
         self.state.command_set = self.state.command_set.max(set);
-        self.ok()
+        self.ok_response()
     }
 
     pub(crate) fn store_upgrade_test_note(&mut self, command: Rehearsal) -> Response {
         self.state.rehearsal_note = command.note;
-        self.ok()
+        self.ok_response()
     }
 }

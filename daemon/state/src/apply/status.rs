@@ -11,14 +11,14 @@ use crate::table::jobs::JobRecord;
 
 /// The status that follows from a job's counts.
 fn compute_status(job: &Job, record: &JobRecord) -> JobStatus {
-    if job.kind == JobType::System || (crate::is_parent(job) && !(job.dispatched && job.stop)) {
+    if job.kind == JobType::System || (crate::is_parent_job(job) && !(job.dispatched && job.stop)) {
         return if job.stop { JobStatus::Dead } else { JobStatus::Running };
     }
     if record.active_deployments > 0 && !job.stop || record.live_allocations > 0 {
         JobStatus::Running
     } else if record.live_evaluations > 0 {
         JobStatus::Pending
-    } else if job.stop || record.has_history {
+    } else if job.stop || record.was_ever_scheduled {
         JobStatus::Dead
     } else {
         JobStatus::Pending
@@ -43,12 +43,12 @@ impl Applier<'_> {
         let (old, parent) = (job.status, job.parent_id.clone());
         let index = self.index;
         // Only an unfinished job is in the index of jobs that depend on others (`depends_on`).
-        let dependent = crate::has_dependencies(job).then(|| Arc::clone(job));
+        let job_with_dependencies = crate::has_dependencies(job).then(|| Arc::clone(job));
         self.update_current_version(key, |job| {
             job.status = status;
             job.modify_index = index;
         });
-        if let Some((before, after)) = dependent.zip(self.state.job(&key.namespace, &key.id).cloned()) {
+        if let Some((before, after)) = job_with_dependencies.zip(self.state.job(&key.namespace, &key.id).cloned()) {
             self.unindex_job(&before);
             self.state.index_job(&after);
         }
@@ -61,7 +61,7 @@ impl Applier<'_> {
 
     /// Changes the current version of a job in place.
     pub(crate) fn update_current_version(&mut self, key: &NamespacedKey, change: impl FnOnce(&mut Job)) {
-        let Some(record) = self.existing_record_mut(key) else { return };
+        let Some(record) = self.existing_job_record_mut(key) else { return };
         let Some(current) = record.job.take() else { return };
         // The version list holds the same `Arc`. Release it first to avoid a copy.
         let is_in_versions = record.versions.first().is_some_and(|first| Arc::ptr_eq(first, &current));
@@ -84,7 +84,7 @@ impl Applier<'_> {
         new: Option<JobStatus>,
     ) {
         let index = self.index;
-        let Some(record) = self.existing_record_mut(parent) else { return };
+        let Some(record) = self.existing_job_record_mut(parent) else { return };
         let Some(summary) = &mut record.summary else { return };
         let summary: &mut JobSummary = Arc::make_mut(summary);
         let children = summary.children.get_or_insert_default();
@@ -96,6 +96,6 @@ impl Applier<'_> {
             *child_counter_mut(children, status) += 1;
         }
         summary.modify_index = index;
-        self.touch_job(parent).summary = true;
+        self.mark_job_changed(parent).summary = true;
     }
 }

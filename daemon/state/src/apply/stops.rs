@@ -3,7 +3,7 @@
 use nomadd_model::{AllocState, AllocationPreemption, AllocationStop, DesiredStatus, InPlaceUpdate, Job};
 
 use super::Applier;
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::usage::ComparableResources;
 
 /// The number of status changes retained per allocation. A node with a poor connection can disconnect thousands of
@@ -44,7 +44,7 @@ impl Applier<'_> {
             allocation.modify_time = now.unix_nanos();
         });
         if changed {
-            self.emit_event(EventKind::PlanResult, Subject::Allocation(stop.id));
+            self.emit_event(EventKind::PlanResult, EventSubject::Allocation(stop.id));
         }
     }
 
@@ -59,7 +59,7 @@ impl Applier<'_> {
             allocation.modify_time = now.unix_nanos();
         });
         if changed {
-            self.emit_event(EventKind::PlanResult, Subject::Allocation(preemption.id));
+            self.emit_event(EventKind::PlanResult, EventSubject::Allocation(preemption.id));
         }
     }
 
@@ -93,6 +93,6 @@ impl Applier<'_> {
         new.modify_time = self.now.unix_nanos();
         self.update_health_counts(Some(&old), &new);
         self.put_allocation(Some(old), new, footprint);
-        self.emit_event(EventKind::PlanResult, Subject::Allocation(update.id));
+        self.emit_event(EventKind::PlanResult, EventSubject::Allocation(update.id));
     }
 }

@@ -89,13 +89,15 @@ impl Applier<'_> {
         if summary.summary.iter().all(|(group, counts)| counts.queued == queued(group)) {
             return;
         }
-        let Some(summary) = self.existing_record_mut(key).and_then(|record| record.summary.as_mut()) else { return };
+        let Some(summary) = self.existing_job_record_mut(key).and_then(|record| record.summary.as_mut()) else {
+            return;
+        };
         let summary = Arc::make_mut(summary);
         for (group, counts) in &mut summary.summary {
             counts.queued = queued(group);
         }
         summary.modify_index = index;
-        self.touch_job(key).summary = true;
+        self.mark_job_changed(key).summary = true;
     }
 
     /// Recomputes every summary from the stored allocations.
@@ -104,7 +106,7 @@ impl Applier<'_> {
         for key in keys {
             self.reconcile_summary(&key);
         }
-        self.ok()
+        self.ok_response()
     }
 
     fn reconcile_summary(&mut self, key: &NamespacedKey) {
@@ -128,15 +130,15 @@ impl Applier<'_> {
                 .map_or(0, |counts| counts.queued);
             summary.summary.insert(name, group);
         }
-        for group in record.failed_groups.iter().filter_map(|name| job.group(name)) {
+        for group in record.dependency_failed_groups.iter().filter_map(|name| job.group(name)) {
             summary.summary.entry(group.name.clone()).or_default().failed += group.count;
         }
         if let Some(children) = &mut summary.children {
             *children = self.state.count_children(key);
         }
-        if let Some(record) = self.existing_record_mut(key) {
+        if let Some(record) = self.existing_job_record_mut(key) {
             record.summary = Some(Arc::new(summary));
         }
-        self.touch_job(key).summary = true;
+        self.mark_job_changed(key).summary = true;
     }
 }

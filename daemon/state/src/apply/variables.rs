@@ -8,7 +8,7 @@ use nomadd_model::{VariableLock, VariableMetadata};
 use super::{Applier, jobs};
 use crate::ciphertext::Ciphertext;
 use crate::command::{Reseal, VariableDelete, VariableLockAcquire, VariableLockRelease, VariableSet};
-use crate::event::{EventKind, Payload, Subject};
+use crate::event::{EventKind, EventPayload, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::table::variables::StoredVariable;
@@ -29,9 +29,9 @@ impl Applier<'_> {
         if let Some(old) = self.check_variable(&key, check_index, &lock_id)? {
             self.state.variables.remove(&key);
             self.state.locked_variables.remove(&key);
-            self.variable_changed(key, &old.meta, true);
+            self.announce_variable_change(key, &old.meta, true);
         }
-        Ok(self.ok())
+        Ok(self.ok_response())
     }
 
     pub(crate) fn variable_lock_acquire(&mut self, command: VariableLockAcquire) -> Result<Response, Refused> {
@@ -58,7 +58,7 @@ impl Applier<'_> {
 
     pub(crate) fn reencrypt(&mut self, command: Reseal) -> Result<Response, Refused> {
         for entry in command.variables.iter().chain(&command.csi_volumes).chain(&command.kv) {
-            self.check_root_key(&entry.ciphertext)?;
+            self.require_root_key_exists(&entry.ciphertext)?;
         }
         let mut count = 0;
         for entry in command.variables {
@@ -98,10 +98,10 @@ impl Applier<'_> {
         ciphertext: Option<&Ciphertext>,
     ) -> Result<(), Refused> {
         self.state.namespace(namespace).ok_or_else(|| jobs::not_found_error("namespace", namespace))?;
-        ciphertext.map_or(Ok(()), |ciphertext| self.check_root_key(ciphertext))
+        ciphertext.map_or(Ok(()), |ciphertext| self.require_root_key_exists(ciphertext))
     }
 
-    pub(crate) fn check_root_key(&self, ciphertext: &Ciphertext) -> Result<(), Refused> {
+    pub(crate) fn require_root_key_exists(&self, ciphertext: &Ciphertext) -> Result<(), Refused> {
         let id = ciphertext.key_id;
         self.state.root_key(id).map(drop).ok_or_else(|| jobs::not_found_error("root key", &id.to_string()))
     }
@@ -143,18 +143,18 @@ impl Applier<'_> {
             None => self.state.locked_variables.remove(&key),
         };
         self.state.variables.insert(key.clone(), Arc::new(StoredVariable { meta: meta.clone(), items }));
-        self.variable_changed(key, &meta, false);
+        self.announce_variable_change(key, &meta, false);
         Response::Variable(Box::new(meta))
     }
 
-    fn variable_changed(&mut self, key: NamespacedKey, meta: &VariableMetadata, deleted: bool) {
+    fn announce_variable_change(&mut self, key: NamespacedKey, meta: &VariableMetadata, deleted: bool) {
         // The ID of a lock is its holder's credential, so events leave the lock out.
         let meta = Arc::new(VariableMetadata { lock: None, ..meta.clone() });
         self.mark_changed(Table::Variables, WatchKey::Variable(key.clone()));
         self.emit_event_with_payload(
             EventKind::VariableUpdated,
-            Subject::Variable(key),
-            Payload::Variable { meta, deleted },
+            EventSubject::Variable(key),
+            EventPayload::Variable { meta, deleted },
         );
     }
 }

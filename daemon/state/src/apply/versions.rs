@@ -10,7 +10,7 @@ use nomadd_model::Job;
 
 use super::Applier;
 use crate::command::{JobStability, JobVersionTagSet};
-use crate::event::{EventKind, Subject};
+use crate::event::{EventKind, EventSubject};
 use crate::key::NamespacedKey;
 use crate::response::{Refused, Response};
 use crate::table::jobs::JobRecord;
@@ -19,19 +19,19 @@ use crate::table::jobs::JobRecord;
 const DEFAULT_TRACKED_VERSIONS: usize = 6;
 
 /// Makes a job the current version of its record, and trims the history. If `tracked_versions` is 0, the limit is unchanged.
-pub(crate) fn push(record: &mut JobRecord, job: Job, tracked_versions: u64) {
+pub(crate) fn push_current_version(record: &mut JobRecord, job: Job, tracked_versions: u64) {
     let job = Arc::new(job);
     record.versions.insert(0, job.clone());
     record.job = Some(job);
     if tracked_versions > 0 {
         record.tracked_versions = tracked_versions;
     }
-    trim(record);
+    trim_history(record);
 }
 
 /// Drops the oldest untagged versions beyond the limit. The newest stable version is skipped, so that there is always
 /// one to revert to.
-fn trim(record: &mut JobRecord) {
+fn trim_history(record: &mut JobRecord) {
     let limit = match record.tracked_versions {
         0 => DEFAULT_TRACKED_VERSIONS,
         tracked => usize::try_from(tracked).unwrap_or(usize::MAX),
@@ -68,20 +68,20 @@ pub(crate) fn clear_history(record: &mut JobRecord) {
 
 /// Records that an allocation refers to a version.
 pub(crate) fn pin_job_version(record: &mut JobRecord, create_index: u64, version: u64) {
-    pin_many(record, create_index, version, 1);
+    add_version_pins(record, create_index, version, 1);
 }
 
 /// Records that `count` allocations refer to a version.
-pub(crate) fn pin_many(record: &mut JobRecord, create_index: u64, version: u64, count: u32) {
+pub(crate) fn add_version_pins(record: &mut JobRecord, create_index: u64, version: u64, count: u32) {
     let pin = record.pins.entry((create_index, version)).or_default();
-    pin.allocations = pin.allocations.saturating_add(count);
+    pin.allocation_count = pin.allocation_count.saturating_add(count);
 }
 
 /// Records that an allocation no longer refers to a version.
 pub(crate) fn unpin_job_version(record: &mut JobRecord, create_index: u64, version: u64) {
     let Some(pin) = record.pins.get_mut(&(create_index, version)) else { return };
-    pin.allocations = pin.allocations.saturating_sub(1);
-    if pin.allocations == 0 {
+    pin.allocation_count = pin.allocation_count.saturating_sub(1);
+    if pin.allocation_count == 0 {
         record.pins.remove(&(create_index, version));
     }
 }
@@ -90,8 +90,8 @@ impl Applier<'_> {
     pub(crate) fn job_stability(&mut self, command: &JobStability) -> Response {
         let key = NamespacedKey::new(&command.namespace, &command.id);
         if self.set_stable(&key, None, command.version, command.stable) {
-            self.emit_event(EventKind::JobRegistered, Subject::Job(key));
-            return self.ok();
+            self.emit_event(EventKind::JobRegistered, EventSubject::Job(key));
+            return self.ok_response();
         }
         Response::Refused(Refused::VersionNotFound { job: command.id.clone(), version: command.version })
     }
@@ -139,13 +139,13 @@ impl Applier<'_> {
                     return Response::Refused(Refused::NotFound { kind: "version tag".into(), id: name });
                 };
                 let found = self.update_version(&key, |job| job.version == version, |job| job.version_tag = None);
-                if let Some(record) = self.existing_record_mut(&key) {
-                    trim(record);
+                if let Some(record) = self.existing_job_record_mut(&key) {
+                    trim_history(record);
                 }
                 found
             }
         };
-        if found { self.ok() } else { Response::Refused(Refused::VersionNotFound { job: id, version }) }
+        if found { self.ok_response() } else { Response::Refused(Refused::VersionNotFound { job: id, version }) }
     }
 
     /// Modifies a tracked version, and returns whether it exists.
@@ -156,7 +156,7 @@ impl Applier<'_> {
         change: impl FnOnce(&mut Job),
     ) -> bool {
         let index = self.index;
-        let Some(record) = self.existing_record_mut(key) else { return false };
+        let Some(record) = self.existing_job_record_mut(key) else { return false };
         let Some(position) = record.versions.iter().position(|job| predicate(job)) else { return false };
         if position == 0 {
             // The current version is stored both in the list and as the record's job.
@@ -169,7 +169,7 @@ impl Applier<'_> {
             change(job);
             job.modify_index = index;
         }
-        self.touch_job(key).job = true;
+        self.mark_job_changed(key).job = true;
         true
     }
 }

@@ -34,7 +34,7 @@ api_struct! {
     }
 
     /// A job to delete, unless it has changed.
-    pub struct JobDeletion {
+    pub struct JobToDelete {
         pub key: NamespacedKey = "Key",
         /// The modify index at which it was found dead.
         pub modify_index: u64 = "ModifyIndex",
@@ -42,7 +42,7 @@ api_struct! {
 
     /// Removes dead jobs (garbage collection); those that changed since are kept.
     pub struct JobDelete {
-        pub jobs: Vec<JobDeletion> = "Jobs",
+        pub jobs: Vec<JobToDelete> = "Jobs",
     }
 
     /// Marks a version as stable or not.

@@ -136,7 +136,7 @@ impl Command {
 
 impl AllocationClientUpdate {
     /// Removes what a server of the first set cannot apply. Returns whether it had services, which must be sent again later.
-    pub fn downgrade(&mut self) -> bool {
+    pub fn downgrade_to_first_set(&mut self) -> bool {
         for task in self.task_states.values_mut() {
             task.events.retain(|event| event.kind != TaskEventKind::Template);
         }

@@ -12,7 +12,7 @@ use crate::response::Refused;
 use crate::state::State;
 
 /// The names of the other jobs that a job depends on.
-fn targets(job: &Job) -> BTreeSet<&SharedStr> {
+fn dependency_names(job: &Job) -> BTreeSet<&SharedStr> {
     if !has_dependencies(job) {
         return BTreeSet::new();
     }
@@ -30,7 +30,7 @@ pub(crate) fn dependency_edges(job: &Job) -> Vec<(NamespacedKey, NamespacedKey)>
         return Vec::new();
     }
     let edge = |target| (NamespacedKey::new(&job.namespace, target), NamespacedKey::new(&job.namespace, &job.id));
-    targets(job).into_iter().map(edge).collect()
+    dependency_names(job).into_iter().map(edge).collect()
 }
 
 impl State {
@@ -48,7 +48,7 @@ impl State {
 
     /// The groups of a job's current version that never ran because a dependency failed.
     pub fn failed_groups(&self, namespace: &str, id: &str) -> &[SharedStr] {
-        self.job_record(namespace, id).map_or(&[], |record| &record.failed_groups)
+        self.job_record(namespace, id).map_or(&[], |record| &record.dependency_failed_groups)
     }
 
     /// The blocked evaluations of a job that wait for its dependencies.
@@ -70,7 +70,7 @@ impl State {
         let mut reached_from: BTreeMap<&SharedStr, &SharedStr> = BTreeMap::new();
         let mut queue = VecDeque::from([job]);
         while let Some(from) = queue.pop_front() {
-            for target in targets(from) {
+            for target in dependency_names(from) {
                 if *target == job.id {
                     let ancestors = std::iter::successors(Some(&from.id), |name| reached_from.get(name).copied());
                     let mut path: Vec<String> = ancestors.map(|name| format!("{name:?}")).collect();

@@ -10,7 +10,7 @@ use nomadd_model::{
 
 use crate::outcome::{has_completed, has_successor, is_terminal};
 use crate::state::State;
-use crate::{allocation_index, reschedule};
+use crate::{allocation_name_index, reschedule};
 
 /// Whether a condition holds, and why.
 pub(super) struct Verdict {
@@ -22,7 +22,7 @@ impl Verdict {
     pub(super) fn waiting(description: &str) -> Self {
         Self { state: DependencyState::Waiting, description: description.to_owned() }
     }
-    pub(super) fn skipped() -> Self {
+    pub(super) fn transitively_failed() -> Self {
         let description = "it will not run because one of its own dependencies failed".to_owned();
         Self { state: DependencyState::Failed, description }
     }
@@ -130,7 +130,7 @@ impl Instances {
     fn add(&mut self, state: &State, job: &Job, allocation: &Allocation) {
         let instance = match job.kind.is_system() {
             true => Instance::Node(allocation.node_id),
-            false => Instance::Index(allocation_index(allocation)),
+            false => Instance::Index(allocation_name_index(allocation)),
         };
         if !is_terminal(allocation) {
             self.placed.insert(instance);
@@ -160,9 +160,9 @@ impl Instances {
 /// Clients determine health only for deployments and migrations. Any other allocation is healthy once it runs.
 fn is_healthy(job: &Job, allocation: &Allocation) -> bool {
     let has_migrate_block = || job.group(&allocation.task_group).is_some_and(|group| group.migrate.is_some());
-    let has_health_check =
+    let is_health_tracked =
         || allocation.deployment_id.is_some() || (job.kind == JobType::Service && has_migrate_block());
-    allocation.deployment_status.as_ref().and_then(|status| status.healthy).unwrap_or_else(|| !has_health_check())
+    allocation.deployment_status.as_ref().and_then(|status| status.healthy).unwrap_or_else(|| !is_health_tracked())
 }
 
 fn has_failed_permanently(state: &State, allocation: &Allocation) -> bool {

@@ -22,7 +22,7 @@ use crate::command::CommandSet;
 use crate::key::{NamespacedKey, NamespacedKeyRef};
 use crate::state::State;
 use crate::table::btree_packing_order;
-use crate::table::host_volumes::sticky_key;
+use crate::table::host_volumes::sticky_claim_key;
 use crate::table::jobs::{JobRecord, VersionPin};
 use crate::table::nodes::NodeRecord;
 use crate::usage::{Capacity, ComparableResources, NodeUsage};
@@ -116,7 +116,7 @@ impl StateBuilder {
         }
         state.scheduler_configuration = Arc::new(header.scheduler_configuration);
         state.autopilot_configuration = header.autopilot.map(Arc::new);
-        state.cluster = header.cluster.map(Arc::new);
+        state.cluster_identity = header.cluster.map(Arc::new);
         state.command_set = CommandSet::from_number(header.command_set);
         state.rehearsal_note = header.rehearsal_note;
         state.command_set_2_index = header.command_set_2_index;
@@ -160,7 +160,7 @@ impl StateBuilder {
                 let record = NodeRecord { node, capacity, usage: NodeUsage::default(), secret, generation };
                 self.state.nodes.insert(id, Arc::new(record));
                 if last_alloc_update_sequence > 0 {
-                    self.state.update_sequences.insert(id, last_alloc_update_sequence);
+                    self.state.allocation_update_sequences.insert(id, last_alloc_update_sequence);
                 }
             }
             FrameValue::Job(job) => self.start_job(job),
@@ -188,7 +188,7 @@ impl StateBuilder {
             FrameValue::CsiVolume(volume) => self.state.insert_csi_volume(*volume),
             FrameValue::HostVolume(volume) => self.state.insert_host_volume(*volume),
             FrameValue::StickyClaim(claim) => {
-                drop(self.state.sticky_claims.insert(sticky_key(&claim), Arc::new(claim)))
+                drop(self.state.sticky_claims.insert(sticky_claim_key(&claim), Arc::new(claim)))
             }
             FrameValue::AclPolicy(policy) => {
                 drop(self.state.acl.policies.insert(policy.name.clone(), Arc::new(policy)))
@@ -219,11 +219,11 @@ impl StateBuilder {
             summary,
             submissions,
             scaling: scaling_events,
-            has_history,
+            was_ever_scheduled,
             last_plan_index,
             tracked_versions,
             last_launch,
-            failed_groups,
+            dependency_failed_groups,
         } = stored;
         let mut record = JobRecord {
             record_id,
@@ -232,21 +232,21 @@ impl StateBuilder {
             summary,
             submissions,
             scaling_events,
-            has_history,
+            was_ever_scheduled,
             last_plan_index,
             tracked_versions,
             last_launch,
-            failed_groups,
+            dependency_failed_groups,
             ..JobRecord::default()
         };
         for job in pinned {
-            record.pins.insert((job.create_index, job.version), VersionPin { allocations: 0, job: Some(job) });
+            record.pins.insert((job.create_index, job.version), VersionPin { allocation_count: 0, job: Some(job) });
         }
         if let Some(job) = &record.job
             && !job.parent_id.is_empty()
         {
             let parent = NamespacedKey { namespace: key.namespace.clone(), id: job.parent_id.clone() };
-            self.state.children.insert((parent, key.clone()));
+            self.state.child_jobs.insert((parent, key.clone()));
         }
         record.job.iter().for_each(|job| self.state.index_job(job));
         self.job = Some((key, record));
@@ -265,7 +265,7 @@ impl StateBuilder {
         &mut self,
         mut stored: Arc<Allocation>,
         resources_position: u64,
-        metrics: u64,
+        metrics_position: u64,
         released: bool,
     ) -> Result<(), &'static str> {
         // This is the only reference, so nothing is copied.
@@ -280,7 +280,7 @@ impl StateBuilder {
             .ok_or("the resources of an allocation are missing")?
             .clone();
         allocation.allocated_resources = resources;
-        if let Some(index) = to_index(metrics) {
+        if let Some(index) = to_index(metrics_position) {
             allocation.metrics =
                 Some(self.metrics.get(index).ok_or("the metrics of an allocation are missing")?.clone());
         }
@@ -296,7 +296,7 @@ impl StateBuilder {
         allocation.task_states.replace_keys(|name| {
             allocated_resources.tasks.get_key_value(name).map_or_else(|| name.clone(), |(shared, _)| shared.clone())
         });
-        record.allocations += 1;
+        record.allocation_count += 1;
         record.live_allocations += u32::from(is_live(allocation));
         pin_job_version(record, allocation.job_create_index, allocation.job_version);
 
@@ -358,7 +358,7 @@ impl StateBuilder {
 
     fn add_evaluation(&mut self, evaluation: Evaluation) -> Result<(), &'static str> {
         let record = self.record_mut(&evaluation.namespace, &evaluation.job_id)?;
-        record.evaluations += 1;
+        record.evaluation_count += 1;
         record.live_evaluations += u32::from(!evaluation.status.is_terminal());
         record.blocked_evaluations += u32::from(evaluation.status == EvaluationStatus::Blocked);
         let record_id = record.record_id;
@@ -371,7 +371,7 @@ impl StateBuilder {
 
     fn add_deployment(&mut self, deployment: Deployment) -> Result<(), &'static str> {
         let record = self.record_mut(&deployment.namespace, &deployment.job_id)?;
-        record.deployments += 1;
+        record.deployment_count += 1;
         record.active_deployments += u32::from(deployment.status.is_active());
         let record_id = record.record_id;
         self.state.deployments_by_job.insert((record_id, deployment.create_index, deployment.id));

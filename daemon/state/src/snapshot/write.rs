@@ -34,7 +34,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         next_record_id,
         jobs,
         nodes,
-        update_sequences,
+        allocation_update_sequences,
         evaluations,
         deployments,
         namespaces,
@@ -42,7 +42,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         scheduler_configuration,
         autopilot_configuration,
         root_keys,
-        cluster,
+        cluster_identity,
         command_set,
         command_set_2_index,
         rehearsal_note,
@@ -54,13 +54,22 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         host_volumes,
         sticky_claims,
         acl:
-            AclTables { policies, roles, tokens, secrets: _, auth_methods, binding_rules, one_time_tokens, bootstrap_index },
+            AclTables {
+                policies,
+                roles,
+                tokens,
+                secret_index: _,
+                auth_methods,
+                binding_rules,
+                one_time_tokens,
+                bootstrap_index,
+            },
         kv,
         // Written with each job, by `write_allocations`.
         allocations: _,
         released_allocations: _,
         // Indexes, which the reader derives.
-        children: _,
+        child_jobs: _,
         dispatch_tokens: _,
         dependents: _,
         allocations_by_job: _,
@@ -76,7 +85,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     // Tables of later command sets are listed only once they are used, so a snapshot of the first set matches what
     // release 0.1 writes.
     let tables = Table::ALL.into_iter().zip(*table_indexes);
-    let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_SET_COUNT || *index > 0);
+    let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_COMMAND_SET_TABLES || *index > 0);
     let header = Header {
         marker: HEADER_MARKER.into(),
         index: *index,
@@ -85,7 +94,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         next_record_id: *next_record_id,
         scheduler_configuration: (**scheduler_configuration).clone(),
         autopilot: autopilot_configuration.as_deref().cloned(),
-        cluster: cluster.as_deref().cloned(),
+        cluster: cluster_identity.as_deref().cloned(),
         command_set: if *command_set == CommandSet::FIRST { 0 } else { command_set.number() },
         rehearsal_note: rehearsal_note.clone(),
         command_set_2_index: *command_set_2_index,
@@ -98,7 +107,8 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     node_pools.values().try_for_each(|pool| frames.write(FrameKind::NodePool, &**pool))?;
     root_keys.values().try_for_each(|key| frames.write(FrameKind::RootKey, &**key))?;
     for (id, record) in nodes {
-        let (node, last_alloc_update_sequence) = (record.node.clone(), update_sequences.get(id).copied().unwrap_or(0));
+        let (node, last_alloc_update_sequence) =
+            (record.node.clone(), allocation_update_sequences.get(id).copied().unwrap_or(0));
         let node =
             StoredNode { node, secret: record.secret, generation: record.generation, last_alloc_update_sequence };
         frames.write(FrameKind::Node, &node)?;
@@ -139,11 +149,11 @@ fn stored_job(key: &NamespacedKey, record: &JobRecord) -> StoredJob {
         summary: record.summary.clone(),
         submissions: record.submissions.clone(),
         scaling: record.scaling_events.clone(),
-        has_history: record.has_history,
+        was_ever_scheduled: record.was_ever_scheduled,
         last_plan_index: record.last_plan_index,
         tracked_versions: record.tracked_versions,
         last_launch: record.last_launch,
-        failed_groups: record.failed_groups.clone(),
+        dependency_failed_groups: record.dependency_failed_groups.clone(),
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct AclTables {
     /// By accessor.
     pub(crate) tokens: OrdMap<SharedStr, Arc<AclToken>>,
     /// The secret and the accessor of each token.
-    pub(crate) secrets: OrdSet<(SharedStr, SharedStr)>,
+    pub(crate) secret_index: OrdSet<(SharedStr, SharedStr)>,
     pub(crate) auth_methods: OrdMap<SharedStr, Arc<AclAuthMethod>>,
     pub(crate) binding_rules: OrdMap<ObjectId, Arc<AclBindingRule>>,
     /// By secret.
@@ -32,13 +32,13 @@ pub(crate) fn secret_index_key(token: &AclToken) -> (SharedStr, SharedStr) {
 impl AclTables {
     pub(crate) fn insert_token(&mut self, token: AclToken) {
         self.remove_token(&token.accessor_id);
-        self.secrets.insert(secret_index_key(&token));
+        self.secret_index.insert(secret_index_key(&token));
         self.tokens.insert(token.accessor_id.clone(), Arc::new(token));
     }
 
     pub(crate) fn remove_token(&mut self, accessor: &SharedStr) -> Option<Arc<AclToken>> {
         let token = self.tokens.remove(accessor)?;
-        self.secrets.remove(&secret_index_key(&token));
+        self.secret_index.remove(&secret_index_key(&token));
         Some(token)
     }
 
@@ -75,7 +75,7 @@ impl State {
     /// The token with a secret, even if it has expired. The empty secret finds none.
     pub fn acl_token_by_secret(&self, secret: &str) -> Option<&Arc<AclToken>> {
         let from = (SharedStr::from(secret), SharedStr::default());
-        let (found, accessor) = self.acl.secrets.range::<_, (SharedStr, SharedStr)>(from..).next()?;
+        let (found, accessor) = self.acl.secret_index.range::<_, (SharedStr, SharedStr)>(from..).next()?;
         self.acl.tokens.get(accessor).filter(|_| *found == *secret && !secret.is_empty())
     }
     /// All tokens by accessor.

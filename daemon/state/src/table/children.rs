@@ -12,7 +12,7 @@ use crate::state::State;
 pub(crate) type DispatchTokenKey = (NamespacedKey, SharedStr, SharedStr);
 
 /// Whether a job only creates children and has no allocations of its own.
-pub fn is_parent(job: &Job) -> bool {
+pub fn is_parent_job(job: &Job) -> bool {
     job.periodic.is_some() || is_dispatchable(job)
 }
 
@@ -42,7 +42,7 @@ impl State {
     pub fn children(&self, namespace: &str, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
         let parent = NamespacedKey { namespace: namespace.into(), id: parent.into() };
         let from = (parent.clone(), NamespacedKey::default());
-        self.children
+        self.child_jobs
             .range::<_, (NamespacedKey, NamespacedKey)>(from..)
             .take_while(move |(child_parent, _)| *child_parent == parent)
             .filter_map(|(_, child)| self.jobs.get(child)?.job.as_ref())

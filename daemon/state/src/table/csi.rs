@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, api_struct};
 
-use super::by_prefix;
+use super::rows_by_id_prefix;
 use crate::ciphertext::Ciphertext;
 use crate::claim::StoredClaim;
 use crate::key::{NamespacedKey, NamespacedKeyRef};
@@ -41,7 +41,7 @@ impl State {
     }
     /// The CSI volumes of a namespace whose ID starts with a prefix.
     pub fn csi_volumes_by_prefix(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
-        by_prefix(&self.csi_volumes, namespace, prefix)
+        rows_by_id_prefix(&self.csi_volumes, namespace, prefix)
     }
     /// All claims with their volumes.
     pub fn csi_claims(&self) -> impl Iterator<Item = (&Arc<StoredCsiVolume>, &StoredClaim)> {

@@ -33,7 +33,7 @@ impl State {
             .rfind(|deployment| create_index.is_none_or(|create_index| deployment.job_create_index == create_index))
     }
     /// The number of a group's canaries that are healthy, not terminal and not replaced.
-    pub fn healthy_canaries(&self, group: &DeploymentState) -> i64 {
+    pub fn healthy_canary_count(&self, group: &DeploymentState) -> i64 {
         let canaries = group.placed_canaries.iter().filter_map(|id| self.allocations.get(id));
         let live = canaries.filter(|canary| !is_terminal(canary) && !has_successor(canary));
         live.filter(|canary| canary.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true)))

@@ -38,13 +38,13 @@ impl StoredHostVolume {
 }
 
 /// The index in an allocation's name, such as 3 in `job.group[3]`.
-pub fn allocation_index(allocation: &Allocation) -> u64 {
+pub fn allocation_name_index(allocation: &Allocation) -> u64 {
     let digits = allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']'));
     digits.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 /// Whether two requests for the same host volume exclude each other.
-pub fn host_requests_conflict(left: &VolumeRequest, right: &VolumeRequest) -> bool {
+pub fn host_volume_requests_conflict(left: &VolumeRequest, right: &VolumeRequest) -> bool {
     !left.read_only && !right.read_only && (left.access_mode == SINGLE_WRITER || right.access_mode == SINGLE_WRITER)
 }
 
@@ -85,7 +85,9 @@ impl State {
             let group = self.job_for_allocation(allocation).and_then(|job| job.group(&allocation.task_group));
             let requests = group.into_iter().flat_map(|group| group.volumes.values());
             requests
-                .filter(move |request| !request.is_csi() && request.source_for(allocation_index(allocation)) == name)
+                .filter(move |request| {
+                    !request.is_csi() && request.source_for(allocation_name_index(allocation)) == name
+                })
                 .map(move |request| (allocation, request))
         })
     }
@@ -111,9 +113,9 @@ impl State {
 }
 
 /// The job, the volume's ID and the group: a group has one claim on a volume.
-pub(crate) type StickyKey = (NamespacedKey, SharedStr, SharedStr);
+pub(crate) type StickyClaimKey = (NamespacedKey, SharedStr, SharedStr);
 
-pub(crate) fn sticky_key(claim: &TaskGroupHostVolumeClaim) -> StickyKey {
+pub(crate) fn sticky_claim_key(claim: &TaskGroupHostVolumeClaim) -> StickyClaimKey {
     let job = NamespacedKey { namespace: (&claim.namespace).into(), id: (&claim.job_id).into() };
     (job, (&claim.volume_id).into(), (&claim.task_group_name).into())
 }

@@ -25,16 +25,16 @@ pub struct JobRecord {
     pub(crate) summary: Option<Arc<JobSummary>>,
     pub(crate) submissions: BTreeMap<u64, Arc<JobSubmission>>,
     pub(crate) scaling_events: BTreeMap<SharedStr, Arc<Vec<ScalingEvent>>>,
-    pub(crate) allocations: u32,
+    pub(crate) allocation_count: u32,
     /// The number of non-terminal allocations.
     pub(crate) live_allocations: u32,
-    pub(crate) evaluations: u32,
+    pub(crate) evaluation_count: u32,
     pub(crate) live_evaluations: u32,
     pub(crate) blocked_evaluations: u32,
-    pub(crate) deployments: u32,
+    pub(crate) deployment_count: u32,
     pub(crate) active_deployments: u32,
     /// Whether the job has ever had an evaluation or allocation, even one that was since deleted.
-    pub(crate) has_history: bool,
+    pub(crate) was_ever_scheduled: bool,
     /// The number of versions to retain; 0 means the default.
     pub(crate) tracked_versions: u64,
     /// The index of the last plan that changed its allocations. A plan from an earlier snapshot is stale.
@@ -42,13 +42,13 @@ pub struct JobRecord {
     /// The last scheduled time of a periodic job that was launched or skipped, or the start of its schedule.
     pub(crate) last_launch: Time,
     /// The groups of the current version that never ran because a dependency failed.
-    pub(crate) failed_groups: Vec<SharedStr>,
+    pub(crate) dependency_failed_groups: Vec<SharedStr>,
 }
 
 /// A version that allocations refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct VersionPin {
-    pub(crate) allocations: u32,
+    pub(crate) allocation_count: u32,
     /// Absent while the version is tracked.
     pub(crate) job: Option<Arc<Job>>,
 }
@@ -60,7 +60,7 @@ impl JobRecord {
         tracked.or_else(|| self.pins.get(&(create_index, version)).and_then(|pin| pin.job.as_ref()))
     }
     pub(crate) fn is_empty(&self) -> bool {
-        self.job.is_none() && self.allocations == 0 && self.evaluations == 0 && self.deployments == 0
+        self.job.is_none() && self.allocation_count == 0 && self.evaluation_count == 0 && self.deployment_count == 0
     }
 }
 

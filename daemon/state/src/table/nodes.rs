@@ -110,7 +110,7 @@ impl State {
     }
     /// The sequence number of a node's newest batch of allocation updates, or 0 before the first numbered one.
     pub fn last_update_sequence(&self, id: NodeId) -> u64 {
-        self.update_sequences.get(&id).copied().unwrap_or(0)
+        self.allocation_update_sequences.get(&id).copied().unwrap_or(0)
     }
     /// A node's secret ID.
     pub fn node_secret(&self, id: NodeId) -> Option<SecretId> {

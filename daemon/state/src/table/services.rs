@@ -55,7 +55,7 @@ struct SharedFields {
 /// One stored instance.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ServiceRow {
-    common: Arc<SharedFields>,
+    shared_fields: Arc<SharedFields>,
     pub(crate) id: SharedStr,
     pub(crate) alloc_id: AllocationId,
     node_id: NodeId,
@@ -77,18 +77,18 @@ impl ServiceRow {
             checks: self.checks.to_vec(),
             create_index: self.create_index,
             modify_index: self.modify_index,
-            ..self.common().clone()
+            ..self.shared_fields().clone()
         }
     }
 
     pub(crate) fn key(&self) -> &Arc<ServiceKey> {
-        &self.common.key
+        &self.shared_fields.key
     }
 
     /// The fields that it shares with other rows: name, provider, namespace, job, datacenter, tags and `extras` (meta,
     /// tagged addresses and weights).
-    pub(crate) fn common(&self) -> &ServiceInstance {
-        &self.common.instance
+    pub(crate) fn shared_fields(&self) -> &ServiceInstance {
+        &self.shared_fields.instance
     }
 }
 
@@ -185,11 +185,11 @@ impl ServiceTable {
             instance
                 .tags
                 .iter_mut()
-                .zip(&first.common().tags)
+                .zip(&first.shared_fields().tags)
                 .for_each(|(tag, existing)| share_if_equal(tag, existing));
-            share_if_equal(&mut instance.namespace, &first.common().namespace);
-            share_if_equal(&mut instance.job_id, &first.common().job_id);
-            share_if_equal(&mut instance.datacenter, &first.common().datacenter);
+            share_if_equal(&mut instance.namespace, &first.shared_fields().namespace);
+            share_if_equal(&mut instance.job_id, &first.shared_fields().job_id);
+            share_if_equal(&mut instance.datacenter, &first.shared_fields().datacenter);
         }
         share_if_equal(&mut instance.name, &key.name);
         instance.tags.shrink_to_fit();
@@ -203,8 +203,8 @@ impl ServiceTable {
             checks: same_checks.map_or_else(|| checks.into(), |row| row.checks.clone()),
             create_index: take(&mut instance.create_index),
             modify_index: take(&mut instance.modify_index),
-            common: match candidates.iter().find(|row| *row.common() == instance) {
-                Some(row) => row.common.clone(),
+            shared_fields: match candidates.iter().find(|row| *row.shared_fields() == instance) {
+                Some(row) => row.shared_fields.clone(),
                 None => Arc::new(SharedFields { key, instance }),
             },
         }
@@ -237,7 +237,7 @@ impl State {
     }
     /// The instances of both providers whose job is in a namespace.
     pub fn services_in_namespace(&self, namespace: &str) -> impl Iterator<Item = ServiceInstance> {
-        self.services.rows().filter(move |row| row.common().namespace == *namespace).map(|row| row.instance())
+        self.services.rows().filter(move |row| row.shared_fields().namespace == *namespace).map(|row| row.instance())
     }
     /// The instances of an allocation.
     pub fn services_by_allocation(&self, id: AllocationId) -> impl Iterator<Item = ServiceInstance> {

@@ -90,11 +90,11 @@ impl State {
     }
     /// The cluster ID, once it is set.
     pub fn cluster_id(&self) -> Option<&SharedStr> {
-        self.cluster.as_ref().map(|cluster| &cluster.id)
+        self.cluster_identity.as_ref().map(|cluster| &cluster.id)
     }
     /// When the cluster ID was set, or zero before that.
     pub fn cluster_create_time(&self) -> Time {
-        Time(self.cluster.as_ref().map_or(0, |cluster| cluster.create_time))
+        Time(self.cluster_identity.as_ref().map_or(0, |cluster| cluster.create_time))
     }
     /// The newest set of commands that the cluster may use: every server can apply it.
     pub const fn command_set(&self) -> CommandSet {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nomadd_model::{KeyId, VariableMetadata, api_struct};
 
-use super::by_prefix;
+use super::rows_by_id_prefix;
 use crate::ciphertext::Ciphertext;
 use crate::key::NamespacedKeyRef;
 use crate::state::State;
@@ -30,7 +30,7 @@ impl State {
     }
     /// The variables of a namespace whose path starts with a prefix, by path.
     pub fn variables_by_prefix(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = &Arc<StoredVariable>> {
-        by_prefix(&self.variables, namespace, prefix)
+        rows_by_id_prefix(&self.variables, namespace, prefix)
     }
     /// The variables that are locked.
     pub fn variable_locks(&self) -> impl Iterator<Item = &Arc<StoredVariable>> {

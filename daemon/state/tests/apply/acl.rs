@@ -24,7 +24,7 @@ fn finds_a_token_by_its_current_secret_and_redacts_it_in_events() {
     assert!(cluster.state.acl_token_by_secret("hunter2").is_none());
     assert!(deleted.changes.contains(&WatchKey::Table(Table::AclTokens)));
     for event in [&applied.events[0], &deleted.events[0]] {
-        let Some(Payload::Acl(object)) = &event.payload else { panic!("{event:?}") };
+        let Some(EventPayload::Acl(object)) = &event.payload else { panic!("{event:?}") };
         assert_eq!((event.topic(), event.key().as_str()), (Topic::AclToken, "a"));
         assert!(!serde_json::to_string(object).unwrap().contains("hunter"));
     }

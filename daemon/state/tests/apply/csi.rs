@@ -44,28 +44,28 @@ fn cluster_with_volume(volume: CSIVolume, controller_attaches: bool) -> TestClus
     cluster
 }
 
-fn take_claim(id: u8, read_only: bool) -> Command {
-    let (namespace, volume_id, alloc_id) = ("default".into(), "v".into(), allocation_id(id));
+fn take_claim(alloc_number: u8, read_only: bool) -> Command {
+    let (namespace, volume_id, alloc_id) = ("default".into(), "v".into(), allocation_id(alloc_number));
     Command::CsiClaimTake(CsiClaimTake { namespace, volume_id, alloc_id, read_only, ..Default::default() })
 }
 
-fn release(id: u8, step: ReleaseStep) -> CsiClaimRelease {
+fn release(alloc_number: u8, step: ReleaseStep) -> CsiClaimRelease {
     CsiClaimRelease {
         namespace: "default".into(),
         volume_id: "v".into(),
-        alloc_id: allocation_id(id),
+        alloc_id: allocation_id(alloc_number),
         step,
         ..Default::default()
     }
 }
 
-fn release_step(id: u8, step: ReleaseStep) -> Command {
-    Command::CsiClaimRelease(release(id, step))
+fn release_step(alloc_number: u8, step: ReleaseStep) -> Command {
+    Command::CsiClaimRelease(release(alloc_number, step))
 }
 
-fn next_action(cluster: &TestCluster, id: u8) -> ReleaseAction {
+fn next_action(cluster: &TestCluster, alloc_number: u8) -> ReleaseAction {
     let stored = cluster.state.csi_volume("default", "v").unwrap();
-    cluster.state.next_release_action(stored, stored.claim(allocation_id(id)).unwrap(), cluster.now())
+    cluster.state.next_release_action(stored, stored.claim(allocation_id(alloc_number)).unwrap(), cluster.now())
 }
 
 /// Allocation 1 holds the claim, and its node is down.
@@ -97,7 +97,7 @@ fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
             matches!(cluster.expect_refused(take_claim(2, false)), Refused::RetryLater(text) if text.contains("allocation 01010101"))
         );
         assert_eq!(next_action(&cluster, 1), action);
-        assert_round_trip(&cluster.state);
+        assert_snapshot_round_trip(&cluster.state);
         cluster.expect_accepted(release_step(1, completed_step));
     }
     cluster.expect_accepted(take_claim(2, false));

@@ -84,7 +84,7 @@ fn sticky_claim_is_recorded_on_volume_creation_and_removed_on_purge() {
     let claims: Vec<_> =
         cluster.state.sticky_claims().map(|claim| (claim.id.clone(), claim.alloc_id.clone())).collect();
     assert_eq!(claims, [(first.id.clone(), allocation_id(2).to_string())]);
-    assert_round_trip(&cluster.state);
+    assert_snapshot_round_trip(&cluster.state);
     let purge = JobDeregister { namespace: "default".into(), id: "j".into(), purge: true, ..JobDeregister::default() };
     cluster.expect_accepted(Command::JobDeregister(purge));
     assert_eq!((cluster.state.sticky_claims().count(), cluster.state.host_volumes().count()), (0, 1));

@@ -158,7 +158,7 @@ fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
             cluster.apply(Command::JobDeregister(JobDeregister { namespace, id, ..JobDeregister::default() }));
         }
         assert_eq!(cluster.job().status, JobStatus::Dead);
-        cluster.apply(Command::JobDelete(JobDelete { jobs: vec![JobDeletion { key, modify_index: 0 }] }));
+        cluster.apply(Command::JobDelete(JobDelete { jobs: vec![JobToDelete { key, modify_index: 0 }] }));
         assert_eq!(cluster.state.job("default", "j").is_none(), is_deleted, "{kind}, stopped: {stopped}");
     }
 }

@@ -46,11 +46,11 @@ fn recursive_delete_notifies_watchers_and_raises_their_index() {
     }
     let applied = cluster.expect_accepted(delete("app/", true, None));
     assert_eq!(cluster.state.kv_by_prefix("").map(|entry| entry.key.as_str()).collect::<Vec<_>>(), ["app", "apple"]);
-    for watched in [DataKey::Kv { key: "app/b/c".into() }, DataKey::KvTree { prefix: "app/".into() }] {
-        assert!(WatchKey::for_data_key(&watched).iter().any(|key| applied.changes.contains(key)));
-        assert_eq!(cluster.state.data_index(&watched), cluster.index);
+    for watched in [SubscriptionKey::Kv { key: "app/b/c".into() }, SubscriptionKey::KvTree { prefix: "app/".into() }] {
+        assert!(WatchKey::for_subscription_key(&watched).iter().any(|key| applied.changes.contains(key)));
+        assert_eq!(cluster.state.subscription_index(&watched), cluster.index);
     }
-    assert!(cluster.state.data_index(&DataKey::Kv { key: "apple".into() }) < cluster.index);
+    assert!(cluster.state.subscription_index(&SubscriptionKey::Kv { key: "apple".into() }) < cluster.index);
 }
 
 #[test]

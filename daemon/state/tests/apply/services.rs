@@ -1,6 +1,6 @@
 //! The service registry: replacement per allocation, removal, indexes, and the values that nodes subscribe to.
 //!
-//! A command set is a numbered group of Raft commands, which is used only once all servers support it. `downgrade`
+//! A command set is a numbered group of Raft commands, which is used only once all servers support it. `downgrade_to_first_set`
 //! strips an update of what the first set cannot apply.
 
 use crate::*;
@@ -49,7 +49,7 @@ fn an_update_replaces_the_instances_of_its_allocation_and_touches_only_what_chan
     let found: Vec<_> = cluster.state.service_instances(&key).collect();
     assert_eq!((found.len(), found[0].port), (1, 81));
     assert_eq!((found[0].create_index, found[0].modify_index), (registered_index, cluster.index));
-    assert_round_trip(&cluster.state);
+    assert_snapshot_round_trip(&cluster.state);
 }
 
 #[test]
@@ -101,16 +101,19 @@ fn a_subscription_sees_the_node_of_its_instances_go_down() {
     let mut cluster = cluster_with_two_allocations();
     let tagged = |tag: &str| ServiceInstance { tags: vec![tag.into()], ..instance(tag, "web", Provider::Consul) };
     report_services(&mut cluster, 1, vec![tagged("b"), tagged("a"), instance("n", "native", Provider::Nomad)]);
-    let stubs = cluster.state.data_value(&DataKey::ConsulServices).unwrap().services;
+    let stubs = cluster.state.subscription_value(&SubscriptionKey::ConsulServices).unwrap().services;
     assert_eq!(stubs, [ServiceRegistrationStub { service_name: "web".into(), tags: vec!["a".into(), "b".into()] }]);
-    assert_eq!(cluster.state.data_value(&DataKey::ConsulCatalog).unwrap().instances.len(), 2);
-    assert_eq!(cluster.state.data_value(&DataKey::Node { name: "n1".into() }).unwrap().instances.len(), 2);
+    assert_eq!(cluster.state.subscription_value(&SubscriptionKey::ConsulCatalog).unwrap().instances.len(), 2);
+    assert_eq!(
+        cluster.state.subscription_value(&SubscriptionKey::Node { name: "n1".into() }).unwrap().instances.len(),
+        2
+    );
 
-    let key = DataKey::ConsulService { name: "web".into() };
-    let before = cluster.state.data_value(&key).unwrap();
+    let key = SubscriptionKey::ConsulService { name: "web".into() };
+    let before = cluster.state.subscription_value(&key).unwrap();
     let applied = cluster.set_node_status(NODE, NodeStatus::Down);
-    let after = cluster.state.data_value(&key).unwrap();
-    assert!(WatchKey::for_data_key(&key).iter().any(|key| applied.changes.contains(key)));
+    let after = cluster.state.subscription_value(&key).unwrap();
+    assert!(WatchKey::for_subscription_key(&key).iter().any(|key| applied.changes.contains(key)));
     assert!(after.index > before.index && before.nodes[0].alive && !after.nodes[0].alive);
 }
 
@@ -125,7 +128,7 @@ fn services_and_template_events_need_the_second_command_set() {
     let mut with_event =
         AllocationClientUpdate { task_states: [("server".into(), task)].into_iter().collect(), ..Default::default() };
     assert_eq!((required_set(&with_services), required_set(&with_event)), (CommandSet::SECOND, CommandSet::SECOND));
-    assert_eq!((with_services.downgrade(), with_event.downgrade()), (true, false));
+    assert_eq!((with_services.downgrade_to_first_set(), with_event.downgrade_to_first_set()), (true, false));
     assert_eq!((required_set(&with_services), required_set(&with_event)), (CommandSet::FIRST, CommandSet::FIRST));
 }
 

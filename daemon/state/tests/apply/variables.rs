@@ -65,10 +65,10 @@ fn check_and_set_rejects_a_stale_index() {
         assert!(matches!(cluster.expect_refused(stale), Refused::Conflict(_)));
     }
     assert_eq!(items(&cluster), Some(ciphertext(1, 1)));
-    let key = DataKey::Variable { namespace: "default".into(), path: "a/b".into() };
+    let key = SubscriptionKey::Variable { namespace: "default".into(), path: "a/b".into() };
     let applied = cluster.expect_accepted(delete(Some(index)));
-    assert!(applied.changes.contains(&WatchKey::for_data_key(&key)[0]));
-    assert_eq!((items(&cluster), cluster.state.data_index(&key)), (None, cluster.index));
+    assert!(applied.changes.contains(&WatchKey::for_subscription_key(&key)[0]));
+    assert_eq!((items(&cluster), cluster.state.subscription_index(&key)), (None, cluster.index));
     cluster.expect_accepted(delete(None));
 }
 
@@ -82,7 +82,7 @@ fn a_lock_has_one_holder_and_rejects_other_writers() {
     }
     cluster.expect_accepted(set(ciphertext(1, 3), None, "first"));
     assert_eq!(cluster.state.variable_locks().count(), 1);
-    assert_round_trip(&cluster.state);
+    assert_snapshot_round_trip(&cluster.state);
     cluster.expect_accepted(release("first"));
     cluster.expect_accepted(acquire("second"));
     // The release for the first holder's expired TTL may arrive late.

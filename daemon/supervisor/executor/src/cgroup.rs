@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::process;
-use crate::report::{Stage, StartFailure};
-use crate::spec::{Cgroup, CgroupOwner, Requirement};
+use crate::report::{StartFailure, StartStage};
+use crate::spec::{Cgroup, CgroupOwner, SettingRequirement};
 
 /// Creates the task's own cgroups and writes their settings. Cgroups of the same name from an earlier run are killed
 /// and removed first, so that their processes and memory counters do not carry over.
@@ -29,7 +29,7 @@ pub fn create(cgroups: &[Cgroup]) -> Result<(), StartFailure> {
                         remove(std::slice::from_ref(cgroup));
                         match fs::create_dir(directory) {
                             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                                return Err(StartFailure::from_io_at_path(Stage::Cgroup, &error, directory));
+                                return Err(StartFailure::from_io_at_path(StartStage::Cgroup, &error, directory));
                             }
                             // The remaining processes cannot be killed.
                             Err(_) => break,
@@ -41,15 +41,19 @@ pub fn create(cgroups: &[Cgroup]) -> Result<(), StartFailure> {
                         }
                     }
                 }
-                Err(error) => return Err(StartFailure::from_io_at_path(Stage::Cgroup, &error, directory)),
+                Err(error) => return Err(StartFailure::from_io_at_path(StartStage::Cgroup, &error, directory)),
                 Ok(()) => {}
             }
         }
         for (file, value, requirement) in &cgroup.settings {
             let path = directory.join(file);
             let result = write(&path, value);
-            if let (Err(error), Requirement::Required) = (result, requirement) {
-                return Err(StartFailure::from_io(Stage::Cgroup, &error, format_args!("{} = {value}", path.display())));
+            if let (Err(error), SettingRequirement::Required) = (result, requirement) {
+                return Err(StartFailure::from_io(
+                    StartStage::Cgroup,
+                    &error,
+                    format_args!("{} = {value}", path.display()),
+                ));
             }
         }
     }
@@ -89,7 +93,7 @@ fn inode(directory: &Path) -> Option<u64> {
 }
 
 /// Returns the path and a descriptor of the v2 cgroup to clone a child into.
-pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
+pub fn cgroup_to_clone_into(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
     let mut joinable = cgroups.iter().filter(|cgroup| cgroup.owner != CgroupOwner::Unit);
     let cgroup = joinable.find(|cgroup| cgroup.directory.join("cgroup.events").exists())?;
     let descriptor = File::open(&cgroup.directory).ok()?;
@@ -114,7 +118,7 @@ pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Start
             path = directory.join("cgroup.procs");
             result = write(&path, "0");
         }
-        result.map_err(|error| StartFailure::from_io_at_path(Stage::Cgroup, &error, path))?;
+        result.map_err(|error| StartFailure::from_io_at_path(StartStage::Cgroup, &error, path))?;
     }
     Ok(())
 }
@@ -145,9 +149,9 @@ pub fn processes(directory: &Path) -> Vec<i32> {
 }
 
 /// Process limits that are raised during container creation, which can need more processes than the task is allowed.
-pub struct RaisedLimits(Vec<(PathBuf, u64)>);
+pub struct RaisedPidsLimits(Vec<(PathBuf, u64)>);
 
-impl RaisedLimits {
+impl RaisedPidsLimits {
     /// Raises the limits of the task and of its unit that are below `needed`.
     pub fn raise_to(needed: u64, cgroups: &[Cgroup]) -> Self {
         let files = cgroups
@@ -165,7 +169,7 @@ impl RaisedLimits {
     pub fn restore(self) -> Result<(), StartFailure> {
         for (file, limit) in self.0 {
             write(&file, &limit.to_string())
-                .map_err(|error| StartFailure::from_io_at_path(Stage::Cgroup, &error, file))?;
+                .map_err(|error| StartFailure::from_io_at_path(StartStage::Cgroup, &error, file))?;
         }
         Ok(())
     }
@@ -204,7 +208,7 @@ pub fn pids_events(cgroups: &[Cgroup]) -> Option<File> {
 }
 
 /// Returns whether the kernel has denied a fork. Reading the file also resets its poll notification.
-pub fn has_hit_limit(mut pids_events: &File) -> io::Result<bool> {
+pub fn has_hit_pids_limit(mut pids_events: &File) -> io::Result<bool> {
     let mut text = String::new();
     pids_events.rewind()?;
     pids_events.read_to_string(&mut text)?;

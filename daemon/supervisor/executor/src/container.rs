@@ -49,7 +49,7 @@ pub struct ContainerSpec {
     /// Which process is PID 1.
     pub init: Init,
     /// The setup of the standard streams.
-    pub streams: Streams,
+    pub streams: StdioMode,
     /// Directories searched for the program before `PATH`, even if its name contains slashes.
     pub search_dirs: Vec<PathBuf>,
     /// How the container switches to its root.
@@ -74,7 +74,7 @@ pub struct Mount {
     /// The mount point inside the root.
     pub target: PathBuf,
     /// The source of the mount.
-    pub source: Source,
+    pub source: ContainerMountSource,
     /// Write access. Read-only applies to submounts too.
     pub access: Access,
     /// The propagation of later mounts to and from the host.
@@ -85,7 +85,7 @@ pub struct Mount {
 
 /// The source of a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum ContainerMountSource {
     /// A host directory or file. Symlinks are followed, so the path must come from the operator.
     Bind {
         /// The host's path.
@@ -246,7 +246,7 @@ pub struct BpfInstruction {
 
 /// The setup of a program's standard streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Streams {
+pub enum StdioMode {
     /// Standard input is empty, and output goes to the log files.
     #[default]
     Logged,
@@ -269,7 +269,7 @@ pub enum DevSetup {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Device {
     /// The host's path.
-    pub host: PathBuf,
+    pub host_path: PathBuf,
     /// The path in the container.
     pub target: PathBuf,
 }
@@ -406,7 +406,7 @@ impl Namespaces {
 impl Mount {
     /// Binds a host directory or file, including submounts.
     pub fn bind(path: impl Into<PathBuf>, target: impl Into<PathBuf>, access: Access) -> Self {
-        let source = Source::Bind { path: path.into(), recursion: Recursion::Recursive };
+        let source = ContainerMountSource::Bind { path: path.into(), recursion: Recursion::Recursive };
         Self {
             target: target.into(),
             source,
@@ -420,13 +420,13 @@ impl Mount {
     /// runs as root could have left set-user-ID programs there.
     pub fn bind_beneath(directory: &Path, path: &Path, target: impl Into<PathBuf>) -> Self {
         let path = path.strip_prefix(directory).unwrap_or(path).to_owned();
-        let source = Source::BindBeneath { directory: directory.to_owned(), path };
+        let source = ContainerMountSource::BindBeneath { directory: directory.to_owned(), path };
         let flags = MountFlags { nosuid: true, noexec: false };
         Self { source, flags, ..Self::bind("", target, Access::ReadWrite) }
     }
 
     /// Mounts a kernel file system.
-    pub fn kernel_fs(source: Source, target: impl Into<PathBuf>, access: Access) -> Self {
+    pub fn kernel_fs(source: ContainerMountSource, target: impl Into<PathBuf>, access: Access) -> Self {
         let flags = MountFlags { nosuid: true, noexec: true };
         Self { target: target.into(), source, access, propagation: Propagation::default(), flags }
     }
@@ -441,9 +441,9 @@ impl ContainerSpec {
             root: root.into(),
             root_access: Access::ReadWrite,
             mounts: vec![
-                Mount::kernel_fs(Source::Proc, "/proc", Access::ReadWrite),
-                Mount::kernel_fs(Source::Sysfs, "/sys", Access::ReadOnly),
-                Mount::kernel_fs(Source::Cgroup, "/sys/fs/cgroup", Access::ReadOnly),
+                Mount::kernel_fs(ContainerMountSource::Proc, "/proc", Access::ReadWrite),
+                Mount::kernel_fs(ContainerMountSource::Sysfs, "/sys", Access::ReadOnly),
+                Mount::kernel_fs(ContainerMountSource::Cgroup, "/sys/fs/cgroup", Access::ReadOnly),
             ],
             namespaces: Namespaces::private(),
             hostname: None,
@@ -460,7 +460,7 @@ impl ContainerSpec {
             shm_size: DEFAULT_SHM_SIZE,
             privileged: PrivilegeMode::Unprivileged,
             init: Init::Task,
-            streams: Streams::Logged,
+            streams: StdioMode::Logged,
             search_dirs: Vec::new(),
             root_switch: RootSwitch::PivotRoot,
             apparmor: None,

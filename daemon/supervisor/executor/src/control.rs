@@ -1,5 +1,5 @@
 //! The control socket of the executor (the per-task monitor process): its connections from the agent and their
-//! requests. `run.rs` acts on the requests. Each message is a `Record`, a list of `key value` lines.
+//! requests. `run.rs` acts on the requests. Each message is a `KeyValueRecord`, a list of `key value` lines.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-use nomadd_executor::record::{Record, RecordError};
+use nomadd_executor::record::{KeyValueRecord, RecordError};
 use nomadd_executor::sys;
 use nomadd_executor::{EXIT_FILE, SOCKET_FILE, STATE_FILE};
 
@@ -17,7 +17,7 @@ const MAX_CONNECTIONS: usize = 8;
 
 /// A request from the agent. Its `id` is echoed in the `ok` or `error` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request {
+pub enum ControlRequest {
     /// Send a signal to the task.
     Signal(i32),
     /// Send a signal, and kill the task if it still runs after `timeout_ms`.
@@ -26,9 +26,9 @@ pub enum Request {
     Kill,
 }
 
-impl Request {
+impl ControlRequest {
     /// Reads a request and its id.
-    pub fn from_record(record: &Record) -> Result<(u64, Self), RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<(u64, Self), RecordError> {
         let id = record.require("id")?;
         let request = match record.kind().as_str() {
             "signal" => Self::Signal(record.require("signal")?),
@@ -53,12 +53,12 @@ impl Connection {
     }
 
     /// Sends a record. An agent that does not read is disconnected; the state files hold the same information.
-    pub fn send(&mut self, record: &Record) -> io::Result<()> {
+    pub fn send(&mut self, record: &KeyValueRecord) -> io::Result<()> {
         self.stream.write_all(&record.encode_frame())
     }
 
     /// Reads available data and returns the complete records. An error ends the connection.
-    pub fn receive(&mut self) -> io::Result<Vec<Record>> {
+    pub fn receive(&mut self) -> io::Result<Vec<KeyValueRecord>> {
         let mut chunk = [0; 4096];
         loop {
             match self.stream.read(&mut chunk) {
@@ -70,8 +70,8 @@ impl Connection {
             }
         }
         let mut records = Vec::new();
-        while let Some(record) =
-            Record::take_frame(&mut self.buffer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?
+        while let Some(record) = KeyValueRecord::take_frame(&mut self.buffer)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?
         {
             records.push(record);
         }
@@ -111,7 +111,7 @@ impl StateDirectory {
     }
 
     /// Writes a file atomically.
-    pub fn write(&self, name: &str, record: &Record) -> io::Result<()> {
+    pub fn write(&self, name: &str, record: &KeyValueRecord) -> io::Result<()> {
         let bytes = record.encode();
         let file = open_temp_file(&self.directory, name)?;
         file.write_all_at(&bytes, 0)?;
@@ -120,7 +120,7 @@ impl StateDirectory {
     }
 
     /// Accepts pending connections from processes of the same user.
-    pub fn accept(&self, connections: &mut Vec<Connection>, greeting: &Record) {
+    pub fn accept(&self, connections: &mut Vec<Connection>, greeting: &KeyValueRecord) {
         while let Ok((stream, _)) = self.listener.accept() {
             if sys::peer_uid(&stream).ok() != Some(sys::effective_uid()) {
                 continue;

@@ -6,7 +6,7 @@ use std::fs;
 use nomadd_executor::container::NamespaceMode;
 use nomadd_executor::process::start_ticks;
 use nomadd_executor::program::{self, SignalTarget, forward_signals_until_exit};
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::{ExecSpec, ExecTarget, Terminal};
 use nomadd_executor::sys::{self, security};
 use nomadd_executor::{cgroup, privileges};
@@ -22,7 +22,7 @@ pub enum ForkOutcome {
 /// Runs the command. Returns in the helper when the command exits, and in the child only on an error.
 pub fn exec(spec: &ExecSpec, target: &ExecTarget) -> Result<ForkOutcome, StartFailure> {
     let ExecTarget { pid, start_ticks: expected_ticks, container } = target;
-    let enter_error = |error| StartFailure::from_io(Stage::Container, &error, "enter the task's namespaces");
+    let enter_error = |error| StartFailure::from_io(StartStage::Container, &error, "enter the task's namespaces");
     security::set_undumpable();
     sys::start_session();
     cgroup::join_task(&spec.cgroups, *pid)?;
@@ -52,7 +52,7 @@ pub fn exec(spec: &ExecSpec, target: &ExecTarget) -> Result<ForkOutcome, StartFa
     }
     security::join_namespaces(pidfd, clone_flags).map_err(enter_error)?;
     sys::block_signals();
-    match sys::fork(None).map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
+    match sys::fork(None).map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
             // Close everything, so that the agent waits only for the child to execute or report a failure. `main` exits
             // without using these descriptors again.
@@ -68,14 +68,14 @@ fn run_in_child(spec: &ExecSpec, target: &ExecTarget) -> StartFailure {
         sys::start_session();
         if spec.terminal == Terminal::Pty {
             sys::set_controlling_terminal()
-                .map_err(|error| StartFailure::from_io(Stage::Terminal, &error, "controlling terminal"))?;
+                .map_err(|error| StartFailure::from_io(StartStage::Terminal, &error, "controlling terminal"))?;
         }
         program::apply_limits(&spec.command)?;
         match &target.container {
             Some(container) => privileges::switch_user(container, &spec.command)?,
             None => program::switch_user(&spec.command)?,
         }
-        sys::die_with_parent().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "parent death signal"))
+        sys::die_with_parent().map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "parent death signal"))
     };
     match prepare() {
         Err(failure) => failure,

@@ -11,8 +11,8 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 
-use crate::record::Record;
-use crate::report::{Stage, StartFailure};
+use crate::record::KeyValueRecord;
+use crate::report::{StartFailure, StartStage};
 use crate::sys;
 
 const CREATED: &str = "created";
@@ -20,14 +20,14 @@ const START: &str = "start";
 
 /// Reports the ID of the task's process.
 pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), StartFailure> {
-    let mut record = Record::new(CREATED);
+    let mut record = KeyValueRecord::new(CREATED);
     record.push("pid", pid);
     record.send(socket).map_err(socket_error)
 }
 
 /// Reads the launcher's response; `None` if it has sent none.
 pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, StartFailure> {
-    match Record::receive(socket) {
+    match KeyValueRecord::receive(socket) {
         Ok(record) if record.kind() == CREATED => Ok(record.get("pid").ok().flatten()),
         Ok(record) => Err(parse_failure(&record)),
         Err(_) => Ok(None),
@@ -36,19 +36,19 @@ pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, StartFailure>
 
 /// Sends `start`, which lets the task's process continue.
 pub fn send_start(socket: &UnixStream) -> Result<(), StartFailure> {
-    Record::new(START)
-        .send(socket)
-        .map_err(|_| StartFailure::from_message(Stage::Launcher, "the new process died before it started the task"))
+    KeyValueRecord::new(START).send(socket).map_err(|_| {
+        StartFailure::from_message(StartStage::Launcher, "the new process died before it started the task")
+    })
 }
 
 /// Waits for the executor's `start` message.
 pub fn await_start(socket: &UnixStream) -> Result<(), StartFailure> {
-    Record::receive(socket).map(drop).map_err(socket_error)
+    KeyValueRecord::receive(socket).map(drop).map_err(socket_error)
 }
 
 /// Waits until the program runs.
 pub fn await_exec(socket: &UnixStream) -> Result<(), StartFailure> {
-    match Record::receive(socket) {
+    match KeyValueRecord::receive(socket) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(socket_error(error)),
         Ok(record) => Err(parse_failure(&record)),
@@ -57,7 +57,7 @@ pub fn await_exec(socket: &UnixStream) -> Result<(), StartFailure> {
 
 /// Has the kernel kill this process when the executor, its parent, dies. A change of user clears the setting.
 pub fn die_with_executor(socket: &UnixStream) -> Result<(), StartFailure> {
-    sys::die_with_parent().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "parent death signal"))?;
+    sys::die_with_parent().map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "parent death signal"))?;
     if sys::is_peer_closed(socket) {
         sys::exit_now(137);
     }
@@ -65,15 +65,15 @@ pub fn die_with_executor(socket: &UnixStream) -> Result<(), StartFailure> {
 }
 
 /// Reports a start failure and exits.
-pub fn abort(socket: &UnixStream, failure: &StartFailure) -> ! {
+pub fn report_and_exit(socket: &UnixStream, failure: &StartFailure) -> ! {
     drop(failure.to_record().send(socket));
     sys::exit_now(127)
 }
 
-fn parse_failure(record: &Record) -> StartFailure {
-    StartFailure::from_record(record).unwrap_or_else(|error| StartFailure::from_message(Stage::Spec, error))
+fn parse_failure(record: &KeyValueRecord) -> StartFailure {
+    StartFailure::from_record(record).unwrap_or_else(|error| StartFailure::from_message(StartStage::Spec, error))
 }
 
 fn socket_error(error: io::Error) -> StartFailure {
-    StartFailure::from_io(Stage::Fork, &error, "start report")
+    StartFailure::from_io(StartStage::Fork, &error, "start report")
 }

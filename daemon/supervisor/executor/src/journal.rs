@@ -10,8 +10,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use nomadd_executor::line::first_newline;
-use nomadd_executor::logs::{self, Stream};
+use nomadd_executor::logs::{self, OutputStream};
+use nomadd_executor::newline::first_newline;
 use nomadd_executor::spec::JournalSpec;
 use nomadd_executor::sys;
 
@@ -74,7 +74,7 @@ impl Journal {
     }
 
     /// Queues the task's output.
-    pub fn write(&mut self, stream: Stream, mut data: &[u8]) {
+    pub fn write(&mut self, stream: OutputStream, mut data: &[u8]) {
         let stream_index = index_of_stream(stream);
         while !data.is_empty() {
             let end = first_newline(data);
@@ -103,7 +103,7 @@ impl Journal {
     }
 
     /// Ends a stream and queues its unterminated last line.
-    pub fn end_stream(&mut self, stream: Stream) {
+    pub fn end_stream(&mut self, stream: OutputStream) {
         let stream_index = index_of_stream(stream);
         if !self.partial_lines[stream_index].is_empty() {
             self.enqueue_partial_line(stream_index);
@@ -151,7 +151,7 @@ impl Journal {
     /// Flushes the queue after the task's exit has been reported, and waits until the journal has read it. The journal
     /// resolves the sender's systemd unit only on reading, which fails once this process is gone.
     pub fn finish(&mut self) {
-        for stream in [Stream::Stdout, Stream::Stderr] {
+        for stream in [OutputStream::Stdout, OutputStream::Stderr] {
             self.end_stream(stream);
         }
         let deadline = Instant::now() + FLUSH_TIMEOUT;
@@ -258,10 +258,10 @@ impl<'a> Iterator for QueuedLines<'a> {
     }
 }
 
-fn index_of_stream(stream: Stream) -> usize {
+fn index_of_stream(stream: OutputStream) -> usize {
     match stream {
-        Stream::Stdout => 0,
-        Stream::Stderr => 1,
+        OutputStream::Stdout => 0,
+        OutputStream::Stderr => 1,
     }
 }
 
@@ -345,13 +345,13 @@ mod tests {
     #[test]
     fn sends_complete_lines_with_fields_and_stream_priority() {
         let (receiver, mut journal) = Receiver::new("fields");
-        journal.write(Stream::Stdout, b"one\ntw");
-        journal.write(Stream::Stderr, b"bad\n");
-        journal.write(Stream::Stdout, b"o\nend");
+        journal.write(OutputStream::Stdout, b"one\ntw");
+        journal.write(OutputStream::Stderr, b"bad\n");
+        journal.write(OutputStream::Stdout, b"o\nend");
         assert_eq!(receiver.next().unwrap(), "PRIORITY=6\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=one\n");
         assert_eq!(receiver.next().unwrap(), "PRIORITY=3\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=bad\n");
         assert_eq!(receiver.messages(), ["two"]);
-        journal.write(Stream::Stderr, b"more\n");
+        journal.write(OutputStream::Stderr, b"more\n");
         let last = [
             "PRIORITY=3\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=more\n",
             "PRIORITY=6\nSYSLOG_IDENTIFIER=t\nF=1\nMESSAGE=end\n",
@@ -363,7 +363,7 @@ mod tests {
     fn splits_overlong_lines() {
         let (receiver, mut journal) = Receiver::new("long");
         let line = "x".repeat(MAX_LINE_BYTES + 10);
-        journal.write(Stream::Stdout, format!("a\n{line}\nb\n").as_bytes());
+        journal.write(OutputStream::Stdout, format!("a\n{line}\nb\n").as_bytes());
         let lengths: Vec<usize> = receiver.messages().iter().map(String::len).collect();
         assert_eq!(lengths, [1, MAX_LINE_BYTES, 10, 1]);
     }
@@ -374,7 +374,7 @@ mod tests {
         let lines = "0123456789\n".repeat(10_000);
         let (started_at, mut written) = (Instant::now(), 0);
         while journal.dropped_lines == 0 {
-            journal.write(Stream::Stdout, lines.as_bytes());
+            journal.write(OutputStream::Stdout, lines.as_bytes());
             written += 10_000;
             assert!(started_at.elapsed() < Duration::from_secs(60), "no line was dropped");
         }
@@ -396,13 +396,13 @@ mod tests {
         let text = |numbers| lines(numbers).join("\n") + "\n";
         let mut received = Vec::new();
         // This almost fills the queue.
-        journal.write(Stream::Stdout, text(0..1000).as_bytes());
+        journal.write(OutputStream::Stdout, text(0..1000).as_bytes());
         while received.len() < 140 {
             received.extend(receiver.messages());
             journal.send();
         }
         received.extend(receiver.messages());
-        journal.write(Stream::Stdout, text(1000..1150).as_bytes());
+        journal.write(OutputStream::Stdout, text(1000..1150).as_bytes());
         while journal.poll_interest().is_some() {
             received.extend(receiver.messages());
             journal.send();
@@ -416,12 +416,12 @@ mod tests {
         let (receiver, mut journal) = Receiver::new("back");
         let path = receiver.1.clone();
         drop(receiver);
-        journal.write(Stream::Stdout, b"one\n");
+        journal.write(OutputStream::Stdout, b"one\n");
         let receiver = Receiver(UnixDatagram::bind(&path).unwrap(), path);
         receiver.0.set_nonblocking(true).unwrap();
         // Skip the reconnect delay.
         journal.reconnect_at = Some(Instant::now());
-        journal.write(Stream::Stdout, b"two\n");
+        journal.write(OutputStream::Stdout, b"two\n");
         journal.send();
         assert_eq!(receiver.messages(), ["two", "nomadd: 1 lines only in the file"]);
     }
@@ -430,7 +430,7 @@ mod tests {
     fn a_stopped_journal_is_tolerated() {
         let (receiver, mut journal) = Receiver::new("gone");
         drop(receiver);
-        journal.write(Stream::Stdout, b"one\ntwo\n");
+        journal.write(OutputStream::Stdout, b"one\ntwo\n");
         assert!(journal.poll_interest().is_none());
         assert_eq!(journal.dropped_lines, 2);
         journal.finish();

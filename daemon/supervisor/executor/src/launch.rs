@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::{CgroupOwner, ExecSpec, TaskSpec, Terminal};
 use nomadd_executor::{cgroup, handshake, program, sys};
 
@@ -19,8 +19,8 @@ use crate::launcher::Launcher;
 pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, StartFailure> {
     let launcher = Launcher::for_task(spec)?;
     let (parent_socket, child_socket) =
-        UnixStream::pair().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "socket"))?;
-    let clone_target = cgroup::clone_target(&spec.cgroups);
+        UnixStream::pair().map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "socket"))?;
+    let clone_target = cgroup::cgroup_to_clone_into(&spec.cgroups);
     let (fork, initial_cgroup) = match &clone_target {
         Some((directory, descriptor)) => match sys::fork(Some(descriptor.as_fd())) {
             // An old kernel, a seccomp filter or a cgroup may reject `CLONE_INTO_CGROUP`. The child then moves itself.
@@ -29,7 +29,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Star
         },
         None => (sys::fork(None), None),
     };
-    match fork.map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
+    match fork.map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
             drop((child_socket, streams));
             match launcher {
@@ -41,7 +41,7 @@ pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Star
             // Only the executor may hold the other end, so that the child notices its death.
             drop(parent_socket);
             let Err(failure) = become_task(spec, launcher.as_ref(), initial_cgroup, &streams, &child_socket);
-            handshake::abort(&child_socket, &failure)
+            handshake::report_and_exit(&child_socket, &failure)
         }
     }
 }
@@ -53,7 +53,7 @@ pub fn exec(spec: &ExecSpec) -> StartFailure {
         cgroup::join(spec.cgroups.iter().map(PathBuf::as_path))?;
         if spec.terminal == Terminal::Pty {
             sys::set_controlling_terminal()
-                .map_err(|error| StartFailure::from_io(Stage::Terminal, &error, "controlling terminal"))?;
+                .map_err(|error| StartFailure::from_io(StartStage::Terminal, &error, "controlling terminal"))?;
         }
         program::apply_limits(&spec.command)?;
         program::switch_user(&spec.command)
@@ -80,7 +80,7 @@ fn become_task(
     for (target_fd, stream) in (0..).zip(streams) {
         if let Some(stream) = stream {
             sys::duplicate_to(stream, target_fd)
-                .map_err(|error| StartFailure::from_io(Stage::Fork, &error, "standard streams"))?;
+                .map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "standard streams"))?;
         }
     }
     // Close the executor's directories, or the task's working directory could reach them through /proc/self/fd.

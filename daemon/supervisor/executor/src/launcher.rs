@@ -7,9 +7,9 @@
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-use nomadd_executor::cgroup::{self, RaisedLimits};
+use nomadd_executor::cgroup::{self, RaisedPidsLimits};
 use nomadd_executor::process::child_pids;
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::TaskSpec;
 use nomadd_executor::{CONTROL_FD, LAUNCHER_NAME, handshake, sys};
 
@@ -22,7 +22,7 @@ const PROCESSES_DURING_START: u64 = 4;
 /// The launcher of one task.
 pub struct Launcher {
     binary: PathBuf,
-    limits: RaisedLimits,
+    limits: RaisedPidsLimits,
 }
 
 impl Launcher {
@@ -31,9 +31,10 @@ impl Launcher {
         if spec.container.is_none() && spec.mounts.is_empty() {
             return Ok(None);
         }
-        let executor_path = read_only_exec::installed_path()
-            .map_err(|error| StartFailure::from_message(Stage::Launcher, format_args!("cannot locate it: {error}")))?;
-        let limits = RaisedLimits::raise_to(PROCESSES_DURING_START, &spec.cgroups);
+        let executor_path = read_only_exec::installed_path().map_err(|error| {
+            StartFailure::from_message(StartStage::Launcher, format_args!("cannot locate it: {error}"))
+        })?;
+        let limits = RaisedPidsLimits::raise_to(PROCESSES_DURING_START, &spec.cgroups);
         Ok(Some(Self { binary: executor_path.with_file_name(LAUNCHER_NAME), limits }))
     }
 
@@ -44,7 +45,10 @@ impl Launcher {
             Ok(()) => read_only_exec::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
             Err(error) => error,
         };
-        StartFailure::from_message(Stage::Launcher, format_args!("cannot execute {}: {error}", self.binary.display()))
+        StartFailure::from_message(
+            StartStage::Launcher,
+            format_args!("cannot execute {}: {error}", self.binary.display()),
+        )
     }
 
     /// Completes the handshake in the executor and returns the task's process ID. A failure leaves no process behind.
@@ -76,7 +80,7 @@ fn await_created(launcher_pid: i32, spec: &TaskSpec, socket: &UnixStream) -> Res
     }
     // A partly created container keeps the socket open, so only the launcher's exit shows that no response will arrive.
     let exit = sys::wait_for(launcher_pid);
-    let socket_error = |error| StartFailure::from_io(Stage::Fork, &error, "start report");
+    let socket_error = |error| StartFailure::from_io(StartStage::Fork, &error, "start report");
     socket.set_nonblocking(true).map_err(socket_error)?;
     let pid = handshake::receive_created(socket)?.ok_or_else(|| launcher_exit_error(exit))?;
     socket.set_nonblocking(false).map_err(socket_error)?;
@@ -93,7 +97,7 @@ fn launcher_exit_error(exit: Option<sys::ChildExit>) -> StartFailure {
         Some(exit) => format!("it exited with code {}", exit.exit_code),
         None => "it has disappeared".to_owned(),
     };
-    StartFailure::from_message(Stage::Launcher, reason)
+    StartFailure::from_message(StartStage::Launcher, reason)
 }
 
 /// Kills and reaps all children, including newly orphaned ones. The container's mounts disappear with its last process.

@@ -11,9 +11,9 @@ pub mod cgroup;
 pub mod container;
 pub mod dynamic_user;
 pub mod handshake;
-pub mod line;
 pub mod logs;
 pub mod netns;
+pub mod newline;
 pub mod privileges;
 pub mod process;
 pub mod program;
@@ -27,13 +27,13 @@ pub mod sys;
 /// The version of the protocol between agent and executor, and of the executor's files.
 ///
 /// Both sides ignore unknown keys, so adding a key keeps the version. Changing a key's meaning raises it.
-pub const VERSION: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The descriptor of the connection to the agent, in an executor or in the helper process of an `alloc exec`.
 pub const CONTROL_FD: i32 = 3;
 
 /// The first argument of an executor started by systemd, which gets its connection to the agent as standard input.
-pub const UNIT_ARGUMENT: &str = "unit";
+pub const SYSTEMD_MODE_ARGUMENT: &str = "unit";
 
 /// The `argv[0]` of a process that will enter a container. It makes the process re-execute itself from a read-only
 /// mount.

@@ -10,18 +10,18 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::line::{first_newline, last_newline};
+use crate::newline::{first_newline, last_newline};
 
 /// One of the two streams of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Stream {
+pub enum OutputStream {
     /// Standard output.
     Stdout,
     /// Standard error.
     Stderr,
 }
 
-impl Stream {
+impl OutputStream {
     /// Returns the stream's name in file names and in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -31,7 +31,7 @@ impl Stream {
     }
 }
 
-impl fmt::Display for Stream {
+impl fmt::Display for OutputStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -49,19 +49,19 @@ pub struct LogFile {
 }
 
 /// The name of a log file: `redis.stdout.0`.
-pub fn file_name(task: &str, stream: Stream, index: u64) -> String {
+pub fn file_name(task: &str, stream: OutputStream, index: u64) -> String {
     format!("{task}.{stream}.{index}")
 }
 
 /// The number of a log file of this task and stream; `None` for any other name.
-pub fn parse_index(name: &str, task: &str, stream: Stream) -> Option<u64> {
+pub fn parse_index(name: &str, task: &str, stream: OutputStream) -> Option<u64> {
     let index = name.strip_prefix(task)?.strip_prefix('.')?.strip_prefix(stream.as_str())?.strip_prefix('.')?;
     let is_plain_decimal = index.bytes().all(|byte| byte.is_ascii_digit()) && (index == "0" || !index.starts_with('0'));
     if is_plain_decimal { index.parse().ok() } else { None }
 }
 
 /// The regular log files of a stream, oldest first; a missing directory has none.
-pub fn list(directory: &Path, task: &str, stream: Stream) -> io::Result<Vec<LogFile>> {
+pub fn list(directory: &Path, task: &str, stream: OutputStream) -> io::Result<Vec<LogFile>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -151,7 +151,7 @@ impl LogDirectory {
 pub struct Writer {
     directory: PathBuf,
     task: String,
-    stream: Stream,
+    stream: OutputStream,
     rotation: Rotation,
     file: File,
     index: u64,
@@ -168,7 +168,7 @@ pub struct Writer {
 
 impl Writer {
     /// Opens the stream's newest file for appending, or creates file 0.
-    pub fn open(directory: &Path, task: &str, stream: Stream, rotation: Rotation) -> io::Result<Self> {
+    pub fn open(directory: &Path, task: &str, stream: OutputStream, rotation: Rotation) -> io::Result<Self> {
         let rotation = Rotation { max_files: rotation.max_files.max(1), max_file_size: rotation.max_file_size.max(1) };
         let log_directory = LogDirectory::open(directory)?;
         let files = list(&log_directory.path(), task, stream)?;
@@ -240,7 +240,7 @@ impl Writer {
     }
 
     /// Returns the stream.
-    pub fn stream(&self) -> Stream {
+    pub fn stream(&self) -> OutputStream {
         self.stream
     }
 
@@ -337,7 +337,7 @@ impl Writer {
     /// Frees space by removing the task's oldest rotated file of either stream. Returns false if there is none.
     fn remove_oldest(&self) -> bool {
         let Ok(log_directory) = LogDirectory::open(&self.directory) else { return false };
-        let rotated = [Stream::Stdout, Stream::Stderr].into_iter().flat_map(|stream| {
+        let rotated = [OutputStream::Stdout, OutputStream::Stderr].into_iter().flat_map(|stream| {
             let mut files = list(&log_directory.path(), &self.task, stream).unwrap_or_default();
             files.pop();
             files
@@ -396,7 +396,7 @@ mod tests {
             Self(path)
         }
         fn files(&self) -> Vec<(u64, String)> {
-            let files = list(&self.0, "web", Stream::Stdout).unwrap();
+            let files = list(&self.0, "web", OutputStream::Stdout).unwrap();
             files.iter().map(|file| (file.index, fs::read_to_string(&file.path).unwrap())).collect()
         }
     }
@@ -407,7 +407,7 @@ mod tests {
     }
 
     fn writer(log_directory: &TempDir, max_files: u64, max_file_size: u64) -> Writer {
-        Writer::open(&log_directory.0, "web", Stream::Stdout, Rotation { max_files, max_file_size }).unwrap()
+        Writer::open(&log_directory.0, "web", OutputStream::Stdout, Rotation { max_files, max_file_size }).unwrap()
     }
     fn files(expected: &[(u64, &str)]) -> Vec<(u64, String)> {
         expected.iter().map(|(index, text)| (*index, (*text).to_owned())).collect()
@@ -415,11 +415,11 @@ mod tests {
 
     #[test]
     fn parse_index_accepts_only_the_streams_prefix_and_a_plain_decimal_number() {
-        assert_eq!(parse_index("web.stdout.12", "web", Stream::Stdout), Some(12));
+        assert_eq!(parse_index("web.stdout.12", "web", OutputStream::Stdout), Some(12));
         for invalid_name in
             ["web.stdout.", "web.stdout.01", "web.stdout.+1", "web.stderr.1", "web2.stdout.1", ".web.stdout.fifo"]
         {
-            assert_eq!(parse_index(invalid_name, "web", Stream::Stdout), None, "{invalid_name}");
+            assert_eq!(parse_index(invalid_name, "web", OutputStream::Stdout), None, "{invalid_name}");
         }
     }
 
@@ -465,13 +465,14 @@ mod tests {
         let (parent, link_target) = (TempDir::new(), TempDir::new());
         let logs = parent.0.join("logs");
         fs::create_dir(&logs).unwrap();
-        let mut log = Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).unwrap();
+        let mut log =
+            Writer::open(&logs, "web", OutputStream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).unwrap();
         fs::rename(&logs, parent.0.join("old")).unwrap();
         std::os::unix::fs::symlink(&link_target.0, &logs).unwrap();
         log.write(b"one\ntwo\nthree\n");
         assert_eq!(fs::read_dir(&link_target.0).unwrap().count(), 0);
         assert_eq!(log.total_loss().lines, 2);
-        assert!(Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).is_err());
+        assert!(Writer::open(&logs, "web", OutputStream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).is_err());
     }
 
     #[test]

@@ -24,10 +24,10 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
-use nomadd_executor::record::Record;
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::record::KeyValueRecord;
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::{ExecSpec, TaskSpec};
-use nomadd_executor::{CONTROL_FD, UNIT_ARGUMENT, netns, sys};
+use nomadd_executor::{CONTROL_FD, SYSTEMD_MODE_ARGUMENT, netns, sys};
 
 fn main() -> ExitCode {
     let argument = std::env::args_os().nth(1);
@@ -36,14 +36,14 @@ fn main() -> ExitCode {
     }
     // Re-execute from a read-only mount first, before anything has been read from the agent.
     let reexec_result = read_only_exec::reexec_read_only();
-    let is_systemd_unit = argument.is_some_and(|arg| arg == UNIT_ARGUMENT);
-    let control = if is_systemd_unit { sys::take_standard_input().ok() } else { sys::take_inherited_fd(CONTROL_FD) };
+    let is_systemd_unit = argument.is_some_and(|arg| arg == SYSTEMD_MODE_ARGUMENT);
+    let control = if is_systemd_unit { sys::take_stdin_socket().ok() } else { sys::take_inherited_fd(CONTROL_FD) };
     let Some(control) = control.map(UnixStream::from) else {
         eprintln!("nomadd-executor {} is started by nomadd, not by hand", env!("CARGO_PKG_VERSION"));
         return ExitCode::from(2);
     };
     sys::close_from(CONTROL_FD + 1);
-    let record = match Record::receive(&control) {
+    let record = match KeyValueRecord::receive(&control) {
         Ok(record) => record,
         // The agent died before sending a specification.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return ExitCode::SUCCESS,
@@ -91,7 +91,7 @@ fn create_network_namespace() -> ExitCode {
 }
 
 fn reject(control: &UnixStream, reason: &str) -> ExitCode {
-    let failure = StartFailure { stage: Stage::Spec, errno: 0, context: reason.to_owned() };
+    let failure = StartFailure { stage: StartStage::Spec, errno: 0, context: reason.to_owned() };
     drop(failure.to_record().send(control));
     ExitCode::from(2)
 }

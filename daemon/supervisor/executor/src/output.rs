@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use nomadd_executor::logs::{LogLoss, Stream, Writer};
+use nomadd_executor::logs::{LogLoss, OutputStream, Writer};
 
 use crate::journal::Journal;
 
@@ -14,7 +14,7 @@ pub const PIPE_BYTES: i32 = 256 << 10;
 /// A stream that is being read.
 pub struct Output {
     source: File,
-    stream: Stream,
+    stream: OutputStream,
     log: Option<Writer>,
 }
 
@@ -31,7 +31,7 @@ pub enum ReadState {
 
 impl Output {
     /// Connects a non-blocking source to its log. Without a log, the output is discarded.
-    pub fn new(source: impl Into<OwnedFd>, stream: Stream, log: Option<Writer>) -> Self {
+    pub fn new(source: impl Into<OwnedFd>, stream: OutputStream, log: Option<Writer>) -> Self {
         Self { source: File::from(source.into()), stream, log }
     }
 

@@ -10,7 +10,7 @@ use crate::container::{
     BpfInstruction, CAPABILITIES, ContainerSpec, ContainerUser, NewPrivileges, PrivilegeMode, Seccomp,
     capability_number,
 };
-use crate::report::{Stage, StartFailure};
+use crate::report::{StartFailure, StartStage};
 use crate::spec::Command;
 
 use crate::seccomp;
@@ -38,7 +38,7 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), S
         security::keep_capabilities().map_err(StartFailure::in_container_step("keep capabilities"))?;
     }
     sys::set_user(*uid, *gid, groups)
-        .map_err(|error| StartFailure::from_io(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
+        .map_err(|error| StartFailure::from_io(StartStage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
     let to_mask = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |mask, number| mask | 1 << number);
     let (permitted, inheritable) =
         if *uid == 0 { (to_mask(&bounding), 0) } else { (to_mask(&ambient), to_mask(&ambient)) };
@@ -49,9 +49,9 @@ pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), S
             .map_err(StartFailure::in_container_step(format_args!("keep {}", CAPABILITIES[number as usize])))?;
     }
     // A /proc symlink can lead outside the root, where the working directory has no valid path.
-    std::env::set_current_dir(&command.working_directory)
-        .and_then(|()| std::env::current_dir())
-        .map_err(|error| StartFailure::from_io_at_path(Stage::WorkingDirectory, &error, &command.working_directory))?;
+    std::env::set_current_dir(&command.working_directory).and_then(|()| std::env::current_dir()).map_err(|error| {
+        StartFailure::from_io_at_path(StartStage::WorkingDirectory, &error, &command.working_directory)
+    })?;
     sys::set_umask(command.umask);
     if container.new_privileges == NewPrivileges::Deny {
         security::set_no_new_privs().map_err(StartFailure::in_container_step("set no_new_privs"))?;
@@ -98,7 +98,7 @@ fn to_sock_filters(instructions: &[BpfInstruction]) -> Vec<libc::sock_filter> {
 fn capability_numbers(names: &BTreeSet<String>) -> Result<BTreeSet<u32>, StartFailure> {
     let number = |name: &String| {
         capability_number(name).ok_or_else(|| StartFailure {
-            stage: Stage::Container,
+            stage: StartStage::Container,
             errno: libc::EINVAL,
             context: format!("grant the unknown capability {name:?}"),
         })

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::container::ContainerSpec;
 use crate::privileges;
 use crate::process::kill;
-use crate::report::{Stage, StartFailure};
+use crate::report::{StartFailure, StartStage};
 use crate::rlimit;
 use crate::spec::{Command, Credentials};
 use crate::sys::{self, security};
@@ -24,7 +24,7 @@ pub fn apply_limits(command: &Command) -> Result<(), StartFailure> {
     drop(set_oom_score(command.oom_score_adj));
     if let Some(path) = &command.network_namespace {
         let result = File::open(path).and_then(|file| security::join_namespaces(file, libc::CLONE_NEWNET));
-        result.map_err(|error| StartFailure::from_io_at_path(Stage::Network, &error, path))?;
+        result.map_err(|error| StartFailure::from_io_at_path(StartStage::Network, &error, path))?;
     }
     if command.nice != 0 {
         rlimit::set_nice(command.nice)?;
@@ -39,10 +39,11 @@ pub fn apply_limits(command: &Command) -> Result<(), StartFailure> {
 pub fn switch_user(command: &Command) -> Result<(), StartFailure> {
     if let Some(Credentials { uid, gid, groups }) = &command.user {
         sys::set_user(*uid, *gid, groups)
-            .map_err(|error| StartFailure::from_io(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
+            .map_err(|error| StartFailure::from_io(StartStage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
     }
-    std::env::set_current_dir(&command.working_directory)
-        .map_err(|error| StartFailure::from_io_at_path(Stage::WorkingDirectory, &error, &command.working_directory))?;
+    std::env::set_current_dir(&command.working_directory).map_err(|error| {
+        StartFailure::from_io_at_path(StartStage::WorkingDirectory, &error, &command.working_directory)
+    })?;
     sys::set_umask(command.umask);
     Ok(())
 }
@@ -69,7 +70,7 @@ pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> StartFai
                 return failure;
             }
             let error = sys::execute(&program, &argv, &env);
-            StartFailure::from_io_at_path(Stage::Exec, &error, file)
+            StartFailure::from_io_at_path(StartStage::Exec, &error, file)
         }
     }
 }
@@ -77,7 +78,8 @@ pub fn execute(command: &Command, container: Option<&ContainerSpec>) -> StartFai
 /// Resolves a program name inside a container.
 fn resolve_program(command: &Command, container: &ContainerSpec) -> Result<PathBuf, StartFailure> {
     let name = &command.program;
-    let program_error = |errno, detail: String| StartFailure { stage: Stage::Program, errno, context: detail };
+    let program_error =
+        |errno, detail: String| StartFailure { stage: StartStage::ProgramLookup, errno, context: detail };
     let has_slash = name.as_os_str().as_bytes().contains(&b'/');
     let path_variable = command.env.iter().find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
     let path = path_variable.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH.as_bytes());
@@ -120,7 +122,7 @@ fn resolve_program(command: &Command, container: &ContainerSpec) -> Result<PathB
 
 fn c_string(bytes: Vec<u8>) -> Result<CString, StartFailure> {
     CString::new(bytes).map_err(|_| StartFailure {
-        stage: Stage::Spec,
+        stage: StartStage::Spec,
         errno: libc::EINVAL,
         context: "the command or its environment contains a NUL byte".to_owned(),
     })

@@ -15,7 +15,7 @@ use nomadd_executor::sys::security;
 /// The process's `argv[0]` after it has re-executed itself.
 const ARGV0_AFTER_REEXEC: &str = "nomadd-executor";
 /// The variable that holds the binary's path, which `/proc/self/exe` of the read-only copy does not give.
-const PATH_VARIABLE: &str = "NOMADD_SEALED_FROM";
+const INSTALLED_PATH_VARIABLE: &str = "NOMADD_SEALED_FROM";
 
 /// Re-executes this binary from a read-only mount. Returns if that is not requested or fails.
 pub fn reexec_read_only() -> io::Result<()> {
@@ -23,7 +23,7 @@ pub fn reexec_read_only() -> io::Result<()> {
     if arguments.next().is_none_or(|name| name != READ_ONLY_REEXEC_ARGV0) {
         return Ok(());
     }
-    let mut variable = OsString::from(format!("{PATH_VARIABLE}="));
+    let mut variable = OsString::from(format!("{INSTALLED_PATH_VARIABLE}="));
     variable.push(env::current_exe()?);
     let argv = c_strings(std::iter::once(ARGV0_AFTER_REEXEC.into()).chain(arguments))?;
     Err(execute_read_only(Path::new("/proc/self/exe"), &argv, &c_strings([variable].into_iter())?))
@@ -31,7 +31,7 @@ pub fn reexec_read_only() -> io::Result<()> {
 
 /// The path at which this binary is installed.
 pub fn installed_path() -> io::Result<PathBuf> {
-    env::var_os(PATH_VARIABLE).map_or_else(env::current_exe, |path| Ok(path.into()))
+    env::var_os(INSTALLED_PATH_VARIABLE).map_or_else(env::current_exe, |path| Ok(path.into()))
 }
 
 /// Executes a program from a read-only clone of its mount. Returns only on an error.

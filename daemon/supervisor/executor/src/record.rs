@@ -13,7 +13,7 @@ pub const MAX_BYTES: usize = 4 << 20;
 
 /// A list of keys and values. Keys may repeat.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Record(Vec<(String, Vec<u8>)>);
+pub struct KeyValueRecord(Vec<(String, Vec<u8>)>);
 
 /// A malformed or incomplete record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl fmt::Display for RecordError {
             Self::Missing(key) => write!(f, "record without {key:?}"),
             Self::Invalid(key, value) => write!(f, "record with an unusable {key:?}: {value:?}"),
             Self::Version(version) => {
-                write!(f, "record of version {version}, this build reads version {}", crate::VERSION)
+                write!(f, "record of version {version}, this build reads version {}", crate::PROTOCOL_VERSION)
             }
         }
     }
@@ -43,11 +43,11 @@ impl fmt::Display for RecordError {
 
 impl std::error::Error for RecordError {}
 
-impl Record {
+impl KeyValueRecord {
     /// Creates an empty record of the given kind and the current version.
     pub fn new(kind: &str) -> Self {
         let mut record = Self::default();
-        record.push("version", crate::VERSION);
+        record.push("version", crate::PROTOCOL_VERSION);
         record.push("kind", kind);
         record
     }
@@ -67,7 +67,7 @@ impl Record {
     }
 
     /// Adds the value if there is one.
-    pub fn push_some(&mut self, key: &str, value: Option<impl ToString>) {
+    pub fn push_if_some(&mut self, key: &str, value: Option<impl ToString>) {
         if let Some(value) = value {
             self.push(key, value);
         }
@@ -107,7 +107,7 @@ impl Record {
     /// Rejects a record whose version is newer than this build's.
     pub fn check_version(&self) -> Result<(), RecordError> {
         match self.require("version")? {
-            version if version > crate::VERSION => Err(RecordError::Version(version)),
+            version if version > crate::PROTOCOL_VERSION => Err(RecordError::Version(version)),
             _ => Ok(()),
         }
     }
@@ -130,7 +130,7 @@ impl Record {
         out
     }
 
-    /// Reads what [`Record::encode`] wrote.
+    /// Reads what [`KeyValueRecord::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         if bytes.len() > MAX_BYTES || bytes.last().is_some_and(|last| *last != b'\n') {
             return Err(RecordError::Malformed);
@@ -207,11 +207,11 @@ mod tests {
 
     #[test]
     fn a_record_with_any_bytes_round_trips() {
-        let mut record = Record::new("spec");
+        let mut record = KeyValueRecord::new("spec");
         record.push("pid", 17);
         record.push_bytes("env", b"A=line\nline\\n\xff ");
         record.push("env", "");
-        let decoded = Record::decode(&record.encode()).unwrap();
+        let decoded = KeyValueRecord::decode(&record.encode()).unwrap();
         assert!(decoded == record);
         assert_eq!(decoded.require::<u32>("pid"), Ok(17));
         assert_eq!(decoded.get_all("env").count(), 2);
@@ -220,9 +220,9 @@ mod tests {
     #[test]
     fn rejects_malformed_records_and_newer_versions() {
         for bytes in [&b"version 1\npi"[..], b"\n", b" x\n", b"a\\\n", b"a \\q\n", b"novalue\n"] {
-            assert_eq!(Record::decode(bytes).err(), Some(RecordError::Malformed), "{bytes:?}");
+            assert_eq!(KeyValueRecord::decode(bytes).err(), Some(RecordError::Malformed), "{bytes:?}");
         }
-        let newer = Record::decode(b"version 9\n").unwrap();
+        let newer = KeyValueRecord::decode(b"version 9\n").unwrap();
         assert_eq!(newer.check_version(), Err(RecordError::Version(9)));
     }
 
@@ -236,25 +236,25 @@ mod tests {
                 bytes.push(b"a \n\\n9\xff"[(seed >> 33) as usize % 7]);
             }
             bytes.push(b'\n');
-            if let Ok(record) = Record::decode(&bytes) {
+            if let Ok(record) = KeyValueRecord::decode(&bytes) {
                 assert_eq!(record.encode(), bytes);
             }
-            drop(Record::take_frame(&mut bytes));
+            drop(KeyValueRecord::take_frame(&mut bytes));
         }
     }
 
     #[test]
     fn take_frame_returns_only_complete_frames() {
-        let frame = Record::new("stop").encode_frame();
+        let frame = KeyValueRecord::new("stop").encode_frame();
         let mut buffer = Vec::new();
         for byte in &frame[..frame.len() - 1] {
             buffer.push(*byte);
-            assert!(Record::take_frame(&mut buffer).unwrap().is_none());
+            assert!(KeyValueRecord::take_frame(&mut buffer).unwrap().is_none());
         }
         buffer.extend_from_slice(&frame[frame.len() - 1..]);
         buffer.extend_from_slice(&frame);
-        assert_eq!(Record::take_frame(&mut buffer).unwrap().unwrap().kind(), "stop");
-        assert_eq!(Record::take_frame(&mut buffer).unwrap().unwrap().kind(), "stop");
+        assert_eq!(KeyValueRecord::take_frame(&mut buffer).unwrap().unwrap().kind(), "stop");
+        assert_eq!(KeyValueRecord::take_frame(&mut buffer).unwrap().unwrap().kind(), "stop");
         assert!(buffer.is_empty());
     }
 }

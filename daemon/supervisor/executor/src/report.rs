@@ -1,11 +1,11 @@
 //! The reports of the executor (the per-task monitor process) on its task: started, failed to start, and exited. Each
-//! is a `Record`, a list of `key value` lines. The same records go to the agent's socket and to files in the executor's
+//! is a `KeyValueRecord`, a list of `key value` lines. The same records go to the agent's socket and to files in the executor's
 //! state directory, so a restarted agent can read those it missed.
 
 use std::path::PathBuf;
 
 use crate::logs::LogLoss;
-use crate::record::{Record, RecordError};
+use crate::record::{KeyValueRecord, RecordError};
 use crate::spec::Cgroup;
 
 /// The `started` record, which is also the content of the state file.
@@ -29,7 +29,7 @@ pub struct StartReport {
 
 /// Which step of a start failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum StartStage {
     /// The specification could not be read.
     Spec,
     /// The state directory could not be used.
@@ -53,38 +53,38 @@ pub enum Stage {
     /// The container or the process's mounts could not be set up.
     Container,
     /// The container has no such program.
-    Program,
+    ProgramLookup,
     /// The network namespace could not be joined.
     Network,
     /// The launcher (the helper program that creates a container) could not be started, or died.
     Launcher,
     /// libcontainer rejected the container or failed to create it.
-    Runtime,
+    ContainerRuntime,
 }
 
-const STAGES: [(Stage, &str); 15] = [
-    (Stage::Spec, "spec"),
-    (Stage::State, "state"),
-    (Stage::Cgroup, "cgroup"),
-    (Stage::Log, "log"),
-    (Stage::User, "user"),
-    (Stage::Rlimit, "rlimit"),
-    (Stage::WorkingDirectory, "working_directory"),
-    (Stage::Terminal, "terminal"),
-    (Stage::Exec, "exec"),
-    (Stage::Fork, "fork"),
-    (Stage::Container, "container"),
-    (Stage::Program, "program"),
-    (Stage::Network, "network"),
-    (Stage::Launcher, "launcher"),
-    (Stage::Runtime, "runtime"),
+const STAGES: [(StartStage, &str); 15] = [
+    (StartStage::Spec, "spec"),
+    (StartStage::State, "state"),
+    (StartStage::Cgroup, "cgroup"),
+    (StartStage::Log, "log"),
+    (StartStage::User, "user"),
+    (StartStage::Rlimit, "rlimit"),
+    (StartStage::WorkingDirectory, "working_directory"),
+    (StartStage::Terminal, "terminal"),
+    (StartStage::Exec, "exec"),
+    (StartStage::Fork, "fork"),
+    (StartStage::Container, "container"),
+    (StartStage::ProgramLookup, "program"),
+    (StartStage::Network, "network"),
+    (StartStage::Launcher, "launcher"),
+    (StartStage::ContainerRuntime, "runtime"),
 ];
 
 /// The `failed` record: a task or exec session did not start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartFailure {
     /// The step that failed.
-    pub stage: Stage,
+    pub stage: StartStage,
     /// The errno, or 0 if there is none.
     pub errno: i32,
     /// The affected path, or a description.
@@ -118,9 +118,9 @@ pub struct ExitReport {
 
 impl StartReport {
     /// The record of kind `started`.
-    pub fn to_record(&self) -> Record {
+    pub fn to_record(&self) -> KeyValueRecord {
         let Self { pid, start_ticks, started_at, executor_pid, executor_start_ticks, boot_id, cgroups } = self;
-        let mut record = Record::new("started");
+        let mut record = KeyValueRecord::new("started");
         record.push("pid", pid);
         record.push("start_ticks", start_ticks);
         record.push("started_at", started_at);
@@ -134,7 +134,7 @@ impl StartReport {
     }
 
     /// Reads a record of kind `started`.
-    pub fn from_record(record: &Record) -> Result<Self, RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         record.check_version()?;
         Ok(Self {
             pid: record.require("pid")?,
@@ -150,30 +150,30 @@ impl StartReport {
 
 impl StartFailure {
     /// Creates a failure from an I/O error.
-    pub fn from_io(stage: Stage, error: &std::io::Error, context: impl ToString) -> Self {
+    pub fn from_io(stage: StartStage, error: &std::io::Error, context: impl ToString) -> Self {
         Self { stage, errno: error.raw_os_error().unwrap_or(0), context: context.to_string() }
     }
 
     /// Converts the error of a step in setting up a container; the argument completes the message "cannot …".
     pub fn in_container_step(action: impl ToString) -> impl FnOnce(std::io::Error) -> Self {
         let action = action.to_string();
-        move |error| Self::from_io(Stage::Container, &error, action)
+        move |error| Self::from_io(StartStage::Container, &error, action)
     }
 
     /// Creates a failure without an errno.
-    pub fn from_message(stage: Stage, text: impl ToString) -> Self {
+    pub fn from_message(stage: StartStage, text: impl ToString) -> Self {
         Self { stage, errno: 0, context: text.to_string() }
     }
 
     /// Creates a failure from an I/O error on a path.
-    pub fn from_io_at_path(stage: Stage, error: &std::io::Error, path: impl Into<PathBuf>) -> Self {
+    pub fn from_io_at_path(stage: StartStage, error: &std::io::Error, path: impl Into<PathBuf>) -> Self {
         Self::from_io(stage, error, path.into().display())
     }
 
     /// The record of kind `failed`.
-    pub fn to_record(&self) -> Record {
+    pub fn to_record(&self) -> KeyValueRecord {
         let Self { stage, errno, context } = self;
-        let mut record = Record::new("failed");
+        let mut record = KeyValueRecord::new("failed");
         let stage = STAGES.iter().find(|(candidate, _)| candidate == stage).map_or("spec", |(_, name)| name);
         record.push("stage", stage);
         record.push("errno", errno);
@@ -182,7 +182,7 @@ impl StartFailure {
     }
 
     /// Reads a record of kind `failed`.
-    pub fn from_record(record: &Record) -> Result<Self, RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         let name: String = record.require("stage")?;
         let stage = STAGES.iter().find(|(_, candidate)| *candidate == name).map(|(stage, _)| *stage);
         Ok(Self {
@@ -195,7 +195,7 @@ impl StartFailure {
 
 impl ExitReport {
     /// The record of kind `exited`.
-    pub fn to_record(&self) -> Record {
+    pub fn to_record(&self) -> KeyValueRecord {
         let Self {
             exit_code,
             signal,
@@ -208,7 +208,7 @@ impl ExitReport {
             timed_out,
             error,
         } = self;
-        let mut record = Record::new("exited");
+        let mut record = KeyValueRecord::new("exited");
         record.push("exit_code", exit_code);
         record.push("signal", signal);
         record.push("oom_kills", oom_kills);
@@ -216,14 +216,14 @@ impl ExitReport {
         record.push("memory_peak", memory_peak);
         record.push("cpu_ns", cpu_ns);
         record.push("log_bytes_lost", log_bytes_lost);
-        record.push_some("log_lines_lost", (*log_lines_lost > 0).then_some(log_lines_lost));
-        record.push_some("timed_out", timed_out.then_some(true));
-        record.push_some("error", error.as_ref());
+        record.push_if_some("log_lines_lost", (*log_lines_lost > 0).then_some(log_lines_lost));
+        record.push_if_some("timed_out", timed_out.then_some(true));
+        record.push_if_some("error", error.as_ref());
         record
     }
 
     /// Reads a record of kind `exited`.
-    pub fn from_record(record: &Record) -> Result<Self, RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         record.check_version()?;
         Ok(Self {
             exit_code: record.require("exit_code")?,
@@ -247,16 +247,16 @@ pub const STUCK_PROCESSES: &str = "remains";
 pub const PIDS_EXHAUSTED: &str = "crowded";
 
 /// Builds the `lost` notification with the total output lost since the task started.
-pub fn loss_to_record(loss: LogLoss) -> Record {
+pub fn log_loss_to_record(loss: LogLoss) -> KeyValueRecord {
     let LogLoss { lines, bytes } = loss;
-    let mut record = Record::new("lost");
+    let mut record = KeyValueRecord::new("lost");
     record.push("lines", lines);
     record.push("bytes", bytes);
     record
 }
 
 /// Reads a record of kind `lost`.
-pub fn loss_from_record(record: &Record) -> Result<LogLoss, RecordError> {
+pub fn log_loss_from_record(record: &KeyValueRecord) -> Result<LogLoss, RecordError> {
     Ok(LogLoss { lines: record.require("lines")?, bytes: record.require("bytes")? })
 }
 
@@ -283,7 +283,7 @@ mod tests {
             assert_eq!(StartFailure::from_record(&failure.to_record()), Ok(failure));
         }
         let loss = LogLoss { lines: 3, bytes: 50 };
-        assert_eq!(loss_from_record(&loss_to_record(loss)), Ok(loss));
+        assert_eq!(log_loss_from_record(&log_loss_to_record(loss)), Ok(loss));
         let exited = ExitReport {
             exit_code: 1,
             signal: 9,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 
-use crate::report::{Stage, StartFailure};
+use crate::report::{StartFailure, StartStage};
 use crate::sys;
 
 /// The job file's names of the limits, indexed by `RLIMIT_*` number.
@@ -34,7 +34,7 @@ pub fn set(resource: u32, soft: u64, hard: u64) -> Result<(), StartFailure> {
         let cause = explain_exceeded_limit(name, hard, sys::hard_rlimit(resource).ok(), nr_open)
             .unwrap_or_else(|| error.to_string());
         StartFailure::from_io(
-            Stage::Rlimit,
+            StartStage::Rlimit,
             &error,
             format_args!("ulimit {name} = \"{}\": {cause}", format_limit(soft, hard)),
         )
@@ -50,7 +50,7 @@ pub fn set_nice(nice: i32) -> Result<(), StartFailure> {
             }
             _ => error.to_string(),
         };
-        StartFailure::from_io(Stage::Rlimit, &error, format_args!("nice = {nice}: {cause}"))
+        StartFailure::from_io(StartStage::Rlimit, &error, format_args!("nice = {nice}: {cause}"))
     })
 }
 

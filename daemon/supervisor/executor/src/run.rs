@@ -14,14 +14,14 @@ use nomadd_executor::cgroup::{self, KillOutcome};
 use nomadd_executor::dynamic_user::{self, Reservation};
 use nomadd_executor::logs::{LogLoss, Writer};
 use nomadd_executor::process::{child_pids, kill, start_ticks};
-use nomadd_executor::record::Record;
+use nomadd_executor::record::KeyValueRecord;
 use nomadd_executor::report::{
-    ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, Stage, StartFailure, StartReport, loss_to_record,
+    ExitReport, PIDS_EXHAUSTED, STUCK_PROCESSES, StartFailure, StartReport, StartStage, log_loss_to_record,
 };
 use nomadd_executor::spec::{CgroupCreator, TaskSpec};
 use nomadd_executor::{EXIT_FILE, STATE_FILE, program, sys};
 
-use crate::control::{Connection, Request, StateDirectory};
+use crate::control::{Connection, ControlRequest, StateDirectory};
 use crate::journal::Journal;
 use crate::output::{Output, PIPE_BYTES, ReadState};
 use crate::{launch, streams, unit};
@@ -93,13 +93,14 @@ impl Executor {
     fn start(mut spec: TaskSpec, control: &UnixStream) -> Result<Self, StartFailure> {
         let precreated_count = if spec.cgroup_creator == CgroupCreator::Agent { spec.cgroups.len() } else { 0 };
         unit::resolve_cgroups(&mut spec)?;
-        let signals = sys::open_signalfd().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "signalfd"))?;
-        let connection_error = |error| StartFailure::from_io(Stage::State, &error, "control connection");
+        let signals =
+            sys::open_signalfd().map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "signalfd"))?;
+        let connection_error = |error| StartFailure::from_io(StartStage::State, &error, "control connection");
         let mut connection = control.try_clone().and_then(Connection::new).map_err(connection_error)?;
         // The agent may have died since sending the specification, and another run may own the directory by now.
         connection.receive().map_err(connection_error)?;
         let state_directory = StateDirectory::open(&spec.state_directory)
-            .map_err(|error| StartFailure::from_io_at_path(Stage::State, &error, &spec.state_directory))?;
+            .map_err(|error| StartFailure::from_io_at_path(StartStage::State, &error, &spec.state_directory))?;
         // Checking again after the socket exists ensures that the next agent either finds the socket or no task starts.
         if let Err(error) = connection.receive() {
             state_directory.close();
@@ -156,7 +157,7 @@ impl Executor {
             cgroup::remove(&executor.spec.cgroups);
             executor.state_directory.close();
             return Err(StartFailure::from_io_at_path(
-                Stage::State,
+                StartStage::State,
                 &error,
                 executor.spec.state_directory.join(STATE_FILE),
             ));
@@ -204,7 +205,7 @@ impl Executor {
                 // A process blocked in the kernel may resume writing when its disk responds, so the task must not
                 // restart before it is gone.
                 if exited_at.elapsed() > next_warning_after {
-                    self.broadcast(&Record::new(STUCK_PROCESSES));
+                    self.broadcast(&KeyValueRecord::new(STUCK_PROCESSES));
                     next_warning_after = exited_at.elapsed() + WARNING_INTERVAL;
                 }
                 poll_interval = (poll_interval * 2).min(if next_warning_after == KILL_WAIT {
@@ -268,13 +269,13 @@ impl Executor {
             }
         }
         if ready.get(2 + output_count + connection_count) == Some(&true)
-            && let Some(limit_hit) = self.pids_events.as_ref().map(cgroup::has_hit_limit)
+            && let Some(limit_hit) = self.pids_events.as_ref().map(cgroup::has_hit_pids_limit)
             && !matches!(limit_hit, Ok(false))
         {
             // The file of a removed cgroup would poll as ready forever.
             self.pids_events = None;
             if limit_hit.is_ok() {
-                self.broadcast(&Record::new(PIDS_EXHAUSTED));
+                self.broadcast(&KeyValueRecord::new(PIDS_EXHAUSTED));
             }
         }
         if ready[1] {
@@ -282,14 +283,14 @@ impl Executor {
         }
     }
 
-    fn handle_request(&mut self, record: &Record) -> Record {
+    fn handle_request(&mut self, record: &KeyValueRecord) -> KeyValueRecord {
         let error_response = |text: String| {
-            let mut response = Record::new("error");
+            let mut response = KeyValueRecord::new("error");
             response.push("id", record.get_text("id").unwrap_or_default());
             response.push("message", text);
             response
         };
-        let (id, request) = match Request::from_record(record) {
+        let (id, request) = match ControlRequest::from_record(record) {
             Ok(request) => request,
             Err(reason) => return error_response(reason.to_string()),
         };
@@ -299,15 +300,15 @@ impl Executor {
             return response;
         }
         match request {
-            Request::Signal(signal) => {
+            ControlRequest::Signal(signal) => {
                 if let Err(reason) = kill(self.start_report.pid, signal) {
                     return error_response(reason.to_string());
                 }
             }
-            Request::Stop { signal, timeout_ms } => self.stop(signal, Duration::from_millis(timeout_ms)),
-            Request::Kill => self.kill(),
+            ControlRequest::Stop { signal, timeout_ms } => self.stop(signal, Duration::from_millis(timeout_ms)),
+            ControlRequest::Kill => self.kill(),
         }
-        let mut response = Record::new("ok");
+        let mut response = KeyValueRecord::new("ok");
         response.push("id", id);
         response
     }
@@ -409,7 +410,7 @@ impl Executor {
             Some(_) => return,
         };
         self.reported_loss = Some((lost, Instant::now(), interval));
-        self.broadcast(&loss_to_record(lost));
+        self.broadcast(&log_loss_to_record(lost));
     }
 
     fn finish(mut self, error: Option<String>) -> ExitCode {
@@ -445,7 +446,7 @@ impl Executor {
         if write_result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    fn broadcast(&mut self, record: &Record) {
+    fn broadcast(&mut self, record: &KeyValueRecord) {
         self.connections.retain_mut(|connection| connection.send(record).is_ok());
     }
 }
@@ -457,7 +458,7 @@ fn reserve_user(spec: &TaskSpec) -> Result<Option<Reservation>, StartFailure> {
     dynamic_user::reserve(uid).map(Some).map_err(|error| {
         let busy = error.kind() == io::ErrorKind::ResourceBusy;
         let errno = if busy { libc::EBUSY } else { error.raw_os_error().unwrap_or(0) };
-        StartFailure { stage: Stage::User, errno, context: format!("uid {uid}") }
+        StartFailure { stage: StartStage::User, errno, context: format!("uid {uid}") }
     })
 }
 

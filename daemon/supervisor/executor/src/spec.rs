@@ -1,5 +1,5 @@
 //! The specifications that the agent sends to an executor (the per-task monitor process) or an exec helper (the process
-//! that starts an `alloc exec` command), and their encoding as a `Record`, a list of `key value` lines.
+//! that starts an `alloc exec` command), and their encoding as a `KeyValueRecord`, a list of `key value` lines.
 //!
 //! All names are already resolved: the program is an absolute path, the user is numeric, and each cgroup is a directory
 //! with values to write. The executor makes no decisions about the host.
@@ -9,7 +9,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use crate::container::{ContainerSpec, Mount};
-use crate::record::{Record, RecordError};
+use crate::record::{KeyValueRecord, RecordError};
 
 /// The process of a task or of an `alloc exec` session.
 #[derive(Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct Cgroup {
 }
 
 /// A cgroup file, its value, and whether the write must succeed.
-pub type Setting = (String, String, Requirement);
+pub type Setting = (String, String, SettingRequirement);
 
 /// The party that creates and removes a cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub struct UnitHierarchy {
 
 /// Whether a setting may fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Requirement {
+pub enum SettingRequirement {
     /// The task fails to start if the write fails.
     Required,
     /// A failure is ignored, since the kernel may lack the file.
@@ -131,7 +131,7 @@ pub struct JournalSpec {
 }
 
 impl JournalSpec {
-    fn push_to(&self, record: &mut Record) {
+    fn push_to(&self, record: &mut KeyValueRecord) {
         let Self { socket, identifier, fields } = self;
         record.push_bytes("journal", socket.as_os_str().as_bytes());
         record.push("journal_identifier", identifier);
@@ -140,7 +140,7 @@ impl JournalSpec {
         }
     }
 
-    fn from_record(record: &Record) -> Result<Option<Self>, RecordError> {
+    fn from_record(record: &KeyValueRecord) -> Result<Option<Self>, RecordError> {
         let Some(socket) = record.get_bytes("journal") else { return Ok(None) };
         Ok(Some(Self {
             socket: PathBuf::from(os_string(socket)),
@@ -223,7 +223,7 @@ pub enum Terminal {
 }
 
 impl Command {
-    fn push_to(&self, record: &mut Record) {
+    fn push_to(&self, record: &mut KeyValueRecord) {
         let Self {
             program,
             argv,
@@ -259,10 +259,10 @@ impl Command {
         if let Some(network_namespace) = network_namespace {
             record.push_bytes("network", network_namespace.as_os_str().as_bytes());
         }
-        record.push_some("nice", (*nice != 0).then_some(nice));
+        record.push_if_some("nice", (*nice != 0).then_some(nice));
     }
 
-    fn from_record(record: &Record) -> Result<Self, RecordError> {
+    fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         let user = match record.get("uid")? {
             None => None,
             Some(uid) => {
@@ -304,7 +304,7 @@ impl Command {
 
 impl Cgroup {
     /// Adds the cgroup to a record: a `cgroup` line, then its `set` lines.
-    pub fn push_to(&self, record: &mut Record) {
+    pub fn push_to(&self, record: &mut KeyValueRecord) {
         let Self { directory, owner, settings } = self;
         let index = record.get_all("cgroup").count();
         let owner = CgroupOwner::PREFIXES
@@ -316,7 +316,7 @@ impl Cgroup {
     }
 
     /// Reads every cgroup of a record.
-    pub fn list_from_record(record: &Record) -> Result<Vec<Self>, RecordError> {
+    pub fn list_from_record(record: &KeyValueRecord) -> Result<Vec<Self>, RecordError> {
         let mut cgroups = Vec::new();
         for value in record.get_all("cgroup") {
             let invalid = || RecordError::Invalid("cgroup", String::from_utf8_lossy(value).into_owned());
@@ -332,18 +332,22 @@ impl Cgroup {
     }
 }
 
-fn push_settings(record: &mut Record, key: &str, index: usize, settings: &[Setting]) {
+fn push_settings(record: &mut KeyValueRecord, key: &str, index: usize, settings: &[Setting]) {
     for (file, value, requirement) in settings {
         let requirement = match requirement {
-            Requirement::Required => "required",
-            Requirement::Optional => "optional",
+            SettingRequirement::Required => "required",
+            SettingRequirement::Optional => "optional",
         };
         record.push(key, format_args!("{index} {requirement} {file} {value}"));
     }
 }
 
 /// Reads a record's settings, each with the index of its cgroup or hierarchy, which must be less than `count`.
-fn parse_settings(record: &Record, key: &'static str, count: usize) -> Result<Vec<(usize, Setting)>, RecordError> {
+fn parse_settings(
+    record: &KeyValueRecord,
+    key: &'static str,
+    count: usize,
+) -> Result<Vec<(usize, Setting)>, RecordError> {
     record
         .get_all(key)
         .map(|value| {
@@ -351,8 +355,11 @@ fn parse_settings(record: &Record, key: &'static str, count: usize) -> Result<Ve
             let mut parts = text.splitn(4, ' ');
             let parsed = (|| {
                 let index = parts.next()?.parse().ok().filter(|index| *index < count)?;
-                let requirement =
-                    if parts.next()? == "required" { Requirement::Required } else { Requirement::Optional };
+                let requirement = if parts.next()? == "required" {
+                    SettingRequirement::Required
+                } else {
+                    SettingRequirement::Optional
+                };
                 Some((index, (parts.next()?.to_owned(), parts.next()?.to_owned(), requirement)))
             })();
             parsed.ok_or_else(|| RecordError::Invalid(key, text.into_owned()))
@@ -361,7 +368,7 @@ fn parse_settings(record: &Record, key: &'static str, count: usize) -> Result<Ve
 }
 
 impl UnitSpec {
-    fn push_to(&self, record: &mut Record) {
+    fn push_to(&self, record: &mut KeyValueRecord) {
         let Self { name, hierarchies } = self;
         record.push("unit", name);
         for (index, UnitHierarchy { controller, root, settings }) in hierarchies.iter().enumerate() {
@@ -370,7 +377,7 @@ impl UnitSpec {
         }
     }
 
-    fn from_record(record: &Record) -> Result<Option<Self>, RecordError> {
+    fn from_record(record: &KeyValueRecord) -> Result<Option<Self>, RecordError> {
         let Some(name) = record.get_text("unit") else { return Ok(None) };
         let mut hierarchies: Vec<UnitHierarchy> = Vec::new();
         for value in record.get_all("unit_in") {
@@ -389,7 +396,7 @@ impl UnitSpec {
 
 impl TaskSpec {
     /// The record of kind `task`.
-    pub fn to_record(&self) -> Record {
+    pub fn to_record(&self) -> KeyValueRecord {
         let Self {
             state_directory,
             command,
@@ -404,7 +411,7 @@ impl TaskSpec {
             kill_timeout_ms,
             boot_id,
         } = self;
-        let mut record = Record::new("task");
+        let mut record = KeyValueRecord::new("task");
         record.push_bytes("state_dir", state_directory.as_os_str().as_bytes());
         command.push_to(&mut record);
         if let Some(container) = container {
@@ -416,7 +423,7 @@ impl TaskSpec {
         for cgroup in cgroups {
             cgroup.push_to(&mut record);
         }
-        record.push_some("cgroups_exist", (*cgroup_creator == CgroupCreator::Agent).then_some(true));
+        record.push_if_some("cgroups_exist", (*cgroup_creator == CgroupCreator::Agent).then_some(true));
         if let Some(unit) = unit {
             unit.push_to(&mut record);
         }
@@ -436,7 +443,7 @@ impl TaskSpec {
     }
 
     /// Reads a record of kind `task`.
-    pub fn from_record(record: &Record) -> Result<Self, RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         record.check_version()?;
         let logs = match record.get_bytes("log_dir") {
             None => None,
@@ -470,9 +477,9 @@ impl TaskSpec {
 
 impl ExecSpec {
     /// The record of kind `exec`.
-    pub fn to_record(&self) -> Record {
+    pub fn to_record(&self) -> KeyValueRecord {
         let Self { command, target, cgroups, terminal } = self;
-        let mut record = Record::new("exec");
+        let mut record = KeyValueRecord::new("exec");
         command.push_to(&mut record);
         if let Some(ExecTarget { pid, start_ticks, container }) = target {
             record.push("inside_pid", pid);
@@ -489,7 +496,7 @@ impl ExecSpec {
     }
 
     /// Reads a record of kind `exec`.
-    pub fn from_record(record: &Record) -> Result<Self, RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         record.check_version()?;
         let target = match record.get("inside_pid")? {
             None => None,
@@ -512,12 +519,12 @@ fn os_string(bytes: &[u8]) -> OsString {
     OsString::from_vec(bytes.to_vec())
 }
 
-fn require_absolute_path(record: &Record, key: &'static str) -> Result<PathBuf, RecordError> {
+fn require_absolute_path(record: &KeyValueRecord, key: &'static str) -> Result<PathBuf, RecordError> {
     let path = PathBuf::from(os_string(record.get_bytes(key).ok_or(RecordError::Missing(key))?));
     if Path::is_absolute(&path) { Ok(path) } else { Err(RecordError::Invalid(key, path.display().to_string())) }
 }
 
-fn parse_numbers(record: &Record, key: &'static str) -> Result<Vec<u32>, RecordError> {
+fn parse_numbers(record: &KeyValueRecord, key: &'static str) -> Result<Vec<u32>, RecordError> {
     record
         .get_all(key)
         .map(|value| {
@@ -556,7 +563,7 @@ mod tests {
             mounts: vec![Mount::bind("/a", "/b", crate::container::Access::ReadOnly)],
             cgroups: vec![
                 cgroup(CgroupOwner::Shared, vec![]),
-                cgroup(CgroupOwner::Task, vec![("cpu.max".into(), "max 100000".into(), Requirement::Required)]),
+                cgroup(CgroupOwner::Task, vec![("cpu.max".into(), "max 100000".into(), SettingRequirement::Required)]),
             ],
             cgroup_creator: CgroupCreator::Agent,
             unit: Some(UnitSpec {
@@ -565,7 +572,7 @@ mod tests {
                     .map(|controller| UnitHierarchy {
                         controller: controller.into(),
                         root: "/sys/fs/cgroup/a b".into(),
-                        settings: vec![("cpu.max".into(), "max 100000".into(), Requirement::Optional)],
+                        settings: vec![("cpu.max".into(), "max 100000".into(), SettingRequirement::Optional)],
                     })
                     .into(),
             }),
@@ -579,7 +586,7 @@ mod tests {
             kill_timeout_ms: 5000,
             boot_id: "b".into(),
         };
-        let decoded = TaskSpec::from_record(&Record::decode(&spec.to_record().encode()).unwrap()).unwrap();
+        let decoded = TaskSpec::from_record(&KeyValueRecord::decode(&spec.to_record().encode()).unwrap()).unwrap();
         assert!(decoded == spec);
     }
 

@@ -12,24 +12,24 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-fn check(result: libc::c_int) -> io::Result<libc::c_int> {
+fn check_errno(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
 /// Takes ownership of an inherited descriptor. Returns `None` if it is not open.
 pub fn take_inherited_fd(fd: RawFd) -> Option<OwnedFd> {
     // SAFETY: fcntl with F_SETFD takes plain integers; it fails on a descriptor that is not open.
-    check(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) }).ok()?;
+    check_errno(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) }).ok()?;
     // SAFETY: the descriptor is open, and main takes it once, before anything else could own it.
     Some(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Moves the socket on standard input to descriptor 3 and replaces it with /dev/null for the task.
-pub fn take_standard_input() -> io::Result<OwnedFd> {
+pub fn take_stdin_socket() -> io::Result<OwnedFd> {
     // SAFETY: called first thing in main, when no descriptor from 3 on has an owner in this process.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
     // SAFETY: fcntl with integers; the new descriptor has no other owner.
-    let control = unsafe { OwnedFd::from_raw_fd(check(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))?) };
+    let control = unsafe { OwnedFd::from_raw_fd(check_errno(libc::fcntl(0, libc::F_DUPFD_CLOEXEC, 3))?) };
     duplicate_to(File::options().read(true).write(true).open("/dev/null")?, 0)?;
     Ok(control)
 }
@@ -64,7 +64,7 @@ pub fn become_subreaper() {
 /// Has the kernel kill this process when its parent dies.
 pub fn die_with_parent() -> io::Result<()> {
     // SAFETY: prctl with integers.
-    check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) }).map(drop)
+    check_errno(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) }).map(drop)
 }
 
 /// Whether the other end of a socket is closed.
@@ -90,7 +90,7 @@ pub fn wait_for_signal() -> io::Result<i32> {
     unsafe {
         let mut set = std::mem::zeroed();
         libc::sigfillset(&mut set);
-        check(libc::sigwaitinfo(&set, std::ptr::null_mut()))
+        check_errno(libc::sigwaitinfo(&set, std::ptr::null_mut()))
     }
 }
 
@@ -101,7 +101,7 @@ pub fn open_signalfd() -> io::Result<File> {
         let mut set = std::mem::zeroed();
         libc::sigfillset(&mut set);
         libc::sigprocmask(libc::SIG_SETMASK, &set, std::ptr::null_mut());
-        let fd = check(libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK))?;
+        let fd = check_errno(libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK))?;
         Ok(File::from(OwnedFd::from_raw_fd(fd)))
     }
 }
@@ -130,19 +130,19 @@ pub fn reset_signals() {
 /// Polls for readable descriptors, a change of a cgroup file, or a writable descriptor, up to a timeout. Returns the
 /// readiness of the readable descriptors in order, followed by that of the cgroup file.
 pub fn poll(
-    descriptors: &[BorrowedFd<'_>],
+    readable: &[BorrowedFd<'_>],
     cgroup_file: Option<BorrowedFd<'_>>,
     writable: Option<BorrowedFd<'_>>,
     timeout: Option<Duration>,
 ) -> io::Result<Vec<bool>> {
     let entry = |fd: &BorrowedFd<'_>, events| libc::pollfd { fd: fd.as_raw_fd(), events, revents: 0 };
-    let mut entries: Vec<_> = descriptors.iter().map(|fd| entry(fd, libc::POLLIN)).collect();
+    let mut entries: Vec<_> = readable.iter().map(|fd| entry(fd, libc::POLLIN)).collect();
     entries.extend(cgroup_file.iter().map(|fd| entry(fd, libc::POLLPRI)));
     let reported_count = entries.len();
     entries.extend(writable.iter().map(|fd| entry(fd, libc::POLLOUT)));
     let millis = timeout.map_or(-1, |time| i32::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i32::MAX));
     // SAFETY: the pointer and the length belong to the same live vector.
-    match check(unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, millis) }) {
+    match check_errno(unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, millis) }) {
         Ok(_) => Ok(entries[..reported_count].iter().map(|entry| entry.revents != 0).collect()),
         Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(vec![false; reported_count]),
         Err(error) => Err(error),
@@ -167,7 +167,7 @@ pub fn send_datagrams(socket: impl AsFd, datagrams: &[[&[u8]; 3]]) -> io::Result
     let (count, flags) = (headers.len() as libc::c_uint, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
     // SAFETY: headers and parts are live vectors of that length, the parts point into slices that outlive the call, and
     // the kernel only reads them.
-    check(unsafe { libc::sendmmsg(socket.as_fd().as_raw_fd(), headers.as_mut_ptr(), count, flags) })
+    check_errno(unsafe { libc::sendmmsg(socket.as_fd().as_raw_fd(), headers.as_mut_ptr(), count, flags) })
         .map(|count| count as usize)
 }
 
@@ -180,7 +180,7 @@ pub fn wait_writable(fd: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
 pub fn unread_bytes(socket: impl AsFd) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the ioctl writes an int, which is a live local. It is SIOCOUTQ, which has the number of TIOCOUTQ.
-    check(unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &mut bytes) })?;
+    check_errno(unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &mut bytes) })?;
     Ok(usize::try_from(bytes).unwrap_or_default())
 }
 
@@ -188,9 +188,9 @@ pub fn unread_bytes(socket: impl AsFd) -> io::Result<usize> {
 pub fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     let fd = fd.as_fd().as_raw_fd();
     // SAFETY: fcntl with integers on a borrowed, open descriptor.
-    let flags = check(unsafe { libc::fcntl(fd, libc::F_GETFL) })?;
+    let flags = check_errno(unsafe { libc::fcntl(fd, libc::F_GETFL) })?;
     // SAFETY: as above.
-    check(unsafe { libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK) }).map(drop)
+    check_errno(unsafe { libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK) }).map(drop)
 }
 
 /// Requests a larger pipe, so that a burst of output does not wait for the disk; the kernel may refuse.
@@ -211,7 +211,7 @@ pub enum Fork {
 pub fn fork(into_cgroup: Option<BorrowedFd<'_>>) -> io::Result<Fork> {
     let Some(cgroup) = into_cgroup else {
         // SAFETY: this process has one thread, so the child's copy is consistent and the child may allocate.
-        return match check(unsafe { libc::fork() })? {
+        return match check_errno(unsafe { libc::fork() })? {
             0 => Ok(Fork::Child),
             pid => Ok(Fork::Parent(pid)),
         };
@@ -225,7 +225,7 @@ pub fn fork(into_cgroup: Option<BorrowedFd<'_>>) -> io::Result<Fork> {
     arguments[10] = cgroup.as_raw_fd() as u64;
     // SAFETY: without CLONE_VM the child gets a copy of everything, as with fork above. The array outlives the call.
     let result = unsafe { libc::syscall(libc::SYS_clone3, arguments.as_ptr(), size_of_val(&arguments)) };
-    match check(result as libc::c_int)? {
+    match check_errno(result as libc::c_int)? {
         0 => Ok(Fork::Child),
         pid => Ok(Fork::Parent(pid)),
     }
@@ -306,9 +306,9 @@ pub fn set_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     }
     // SAFETY: the pointer and the length belong to the same slice of gid_t; the other arguments are integers.
     unsafe {
-        check(libc::setgroups(groups.len(), groups.as_ptr()))?;
-        check(libc::setgid(gid))?;
-        check(libc::setuid(uid)).map(drop)
+        check_errno(libc::setgroups(groups.len(), groups.as_ptr()))?;
+        check_errno(libc::setgid(gid))?;
+        check_errno(libc::setuid(uid)).map(drop)
     }
 }
 
@@ -316,21 +316,21 @@ pub fn set_user(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
 pub fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
     let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
     // SAFETY: the pointer is to a live local.
-    check(unsafe { libc::setrlimit(resource as _, &limit) }).map(drop)
+    check_errno(unsafe { libc::setrlimit(resource as _, &limit) }).map(drop)
 }
 
 /// Returns the hard value of a resource limit of this process.
 pub fn hard_rlimit(resource: u32) -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is to a live local.
-    check(unsafe { libc::getrlimit(resource as _, &mut limit) })?;
+    check_errno(unsafe { libc::getrlimit(resource as _, &mut limit) })?;
     Ok(limit.rlim_max)
 }
 
 /// Sets this process's niceness.
 pub fn set_nice(nice: i32) -> io::Result<()> {
     // SAFETY: integers.
-    check(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) }).map(drop)
+    check_errno(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) }).map(drop)
 }
 
 /// Sets the file creation mask.
@@ -342,13 +342,13 @@ pub fn set_umask(mask: u32) {
 /// Duplicates a descriptor onto `to`, without close-on-exec.
 pub fn duplicate_to(from: impl AsFd, to: RawFd) -> io::Result<()> {
     // SAFETY: called in a child about to exec, which neither uses nor drops the previous owner of that descriptor.
-    check(unsafe { libc::dup2(from.as_fd().as_raw_fd(), to) }).map(drop)
+    check_errno(unsafe { libc::dup2(from.as_fd().as_raw_fd(), to) }).map(drop)
 }
 
 /// Makes the terminal at standard input the controlling one of this session.
 pub fn set_controlling_terminal() -> io::Result<()> {
     // SAFETY: an ioctl with integers.
-    check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map(drop)
+    check_errno(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map(drop)
 }
 
 /// A pseudo-terminal.
@@ -373,9 +373,9 @@ pub fn open_terminal() -> io::Result<Terminal> {
     let size = libc::winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the first ioctl reads an int, the second writes an unsigned one, the third reads a size; all are live locals.
     unsafe {
-        check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &locked))?;
-        check(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTN, &mut number))?;
-        check(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size))?;
+        check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &locked))?;
+        check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTN, &mut number))?;
+        check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size))?;
     }
     let path = PathBuf::from(format!("/dev/pts/{number}"));
     Ok(Terminal { slave: open(&path, 0)?.into(), master, path })
@@ -404,7 +404,7 @@ pub fn peer_uid(socket: impl AsFd) -> io::Result<u32> {
     let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = size_of::<libc::ucred>() as libc::socklen_t;
     // SAFETY: the pointers are to live locals and the length is the buffer's.
-    check(unsafe {
+    check_errno(unsafe {
         libc::getsockopt(
             socket.as_fd().as_raw_fd(),
             libc::SOL_SOCKET,

@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nomadd_executor::DELEGATED_CONTROLLERS;
-use nomadd_executor::report::{Stage, StartFailure};
-use nomadd_executor::spec::{Cgroup, CgroupOwner, Requirement, Setting, TaskSpec, UnitHierarchy, UnitSpec};
+use nomadd_executor::report::{StartFailure, StartStage};
+use nomadd_executor::spec::{Cgroup, CgroupOwner, Setting, SettingRequirement, TaskSpec, UnitHierarchy, UnitSpec};
 
 /// The task's cgroup below the unit's, which can be killed without killing the executor.
 const TASK_CGROUP: &str = "task";
@@ -19,9 +19,9 @@ pub fn resolve_cgroups(spec: &mut TaskSpec) -> Result<(), StartFailure> {
     let Some(unit) = &spec.unit else { return Ok(()) };
     let proc_file = "/proc/self/cgroup";
     let text = fs::read_to_string(proc_file)
-        .map_err(|error| StartFailure::from_io_at_path(Stage::Cgroup, &error, proc_file))?;
+        .map_err(|error| StartFailure::from_io_at_path(StartStage::Cgroup, &error, proc_file))?;
     let mut found = find_unit_cgroups(unit, &text).ok_or_else(|| StartFailure {
-        stage: Stage::Cgroup,
+        stage: StartStage::Cgroup,
         errno: libc::ENOENT,
         context: format!("of unit {}: the executor is not in it", unit.name),
     })?;
@@ -60,7 +60,7 @@ fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
             Ok(limit) if file == "pids.max" => limit.saturating_sub(1).to_string(),
             _ => text.trim().to_owned(),
         };
-        Some((file.to_owned(), value, Requirement::Optional))
+        Some((file.to_owned(), value, SettingRequirement::Optional))
     };
     Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"]
         .into_iter()
@@ -75,7 +75,9 @@ fn find_unit_cgroups(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
     for UnitHierarchy { controller, root, settings } in &unit.hierarchies {
         let Some(directory) = unit_cgroup_path(text, controller, &unit.name).map(|path| root.join(path)) else {
             // A required setting could not be applied.
-            if found.is_empty() || settings.iter().any(|(_, _, requirement)| *requirement == Requirement::Required) {
+            if found.is_empty()
+                || settings.iter().any(|(_, _, requirement)| *requirement == SettingRequirement::Required)
+            {
                 return None;
             }
             continue;
@@ -151,7 +153,7 @@ mod tests {
         }
         let expected =
             [("memory.max", "33554432"), ("memory.low", "0"), ("cpu.max", "50000 100000"), ("pids.max", "9")];
-        let expected = expected.map(|(file, value)| (file.to_owned(), value.to_owned(), Requirement::Optional));
+        let expected = expected.map(|(file, value)| (file.to_owned(), value.to_owned(), SettingRequirement::Optional));
         assert_eq!(delegate_controllers(&unit).unwrap(), expected);
         let written = |file: &str| fs::read_to_string(unit.join(file)).unwrap();
         assert_eq!([written("executor/cgroup.procs"), written("cgroup.subtree_control")], ["0", "+cpu +memory +pids"]);

@@ -7,11 +7,11 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use nomadd_executor::container::{Access, ContainerSpec, NamespaceMode, Network, Source};
+use nomadd_executor::container::{Access, ContainerMountSource, ContainerSpec, NamespaceMode, Network};
 use nomadd_executor::report::StartFailure;
 use serde_json::{Value, json};
 
-use crate::guard::TaskCgroup;
+use crate::cgroup_guard::TaskCgroup;
 
 /// The version of cgroups on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,14 +23,14 @@ pub enum CgroupVersion {
 }
 
 /// An OCI runtime configuration.
-pub struct Config {
+pub struct OciConfig {
     /// The content of `config.json`.
     pub json: Value,
     /// The namespace descriptors that the configuration refers to.
     _namespaces: Vec<File>,
 }
 
-impl Config {
+impl OciConfig {
     /// The configuration of a container whose root is at `root`, an absolute path without symlinks.
     pub fn new(
         spec: &ContainerSpec,
@@ -105,10 +105,12 @@ fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
     let mut mounts = Vec::new();
     for mount in &spec.mounts {
         let kind = match mount.source {
-            Source::Proc => "proc",
-            Source::Sysfs => "sysfs",
+            ContainerMountSource::Proc => "proc",
+            ContainerMountSource::Sysfs => "sysfs",
             // libcontainer always mounts v1 hierarchies writable, so `init.rs` mounts those instead.
-            Source::Cgroup if version == CgroupVersion::V2 && spec.namespaces.cgroup != NamespaceMode::Host => {
+            ContainerMountSource::Cgroup
+                if version == CgroupVersion::V2 && spec.namespaces.cgroup != NamespaceMode::Host =>
+            {
                 "cgroup2"
             }
             _ => continue,

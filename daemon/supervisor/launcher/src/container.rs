@@ -3,7 +3,7 @@
 //!
 //! libcontainer is called from a chroot in a detached tmpfs, in which it finds its bundle and `/proc` but no cgroup
 //! hierarchy. It therefore neither moves the task out of the cgroups that the executor has put it in, nor kills
-//! anything when it fails (see `guard.rs`), and its state never reaches a disk. The container's first process leaves
+//! anything when it fails (see `cgroup_guard.rs`), and its state never reaches a disk. The container's first process leaves
 //! the chroot.
 
 use std::fs;
@@ -20,15 +20,15 @@ use libcontainer::syscall::syscall::SyscallType;
 use nix::errno::Errno;
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use nix::unistd::{chroot, fchdir};
-use nomadd_executor::container::{ContainerSpec, RootSwitch, Source};
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::container::{ContainerMountSource, ContainerSpec, RootSwitch};
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::TaskSpec;
 use nomadd_executor::sys::mount::{self as mount_api, MountScope};
 
-use crate::config::{CgroupVersion, Config};
+use crate::cgroup_guard::{self, CGROUP_ROOT, TaskCgroup};
+use crate::config::{CgroupVersion, OciConfig};
 use crate::diagnostics::ErrorLog;
-use crate::guard::{self, CGROUP_ROOT, TaskCgroup};
-use crate::init::Init;
+use crate::init::InitCallback;
 use crate::scratch::{self, ScratchTmpfs};
 use crate::volumes::Volumes;
 use crate::{paths, plan};
@@ -48,25 +48,29 @@ pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>)
     // libcontainer's own bind of the root inherits the `nodev` attribute, if it is set here.
     scratch::bind(&root, &root, MountScope::Recursive)
         .and_then(|()| {
-            mount_api::set_attributes(paths::open(&root)?, plan::device_attribute(&container), MountScope::Recursive)
+            mount_api::set_attributes(
+                paths::open_o_path(&root)?,
+                plan::nodev_attribute(&container),
+                MountScope::Recursive,
+            )
         })
         .map_err(StartFailure::in_container_step(format_args!("mount the root {}", root.display())))?;
-    let config = Config::new(&container, &root, &cgroup, version)?;
+    let config = OciConfig::new(&container, &root, &cgroup, version)?;
     let root_switch = container.root_switch;
-    let init = Init::new(container, task.command, volumes, version, Rc::clone(socket))?;
+    let init = InitCallback::new(container, task.command, volumes, version, Rc::clone(socket))?;
     let _chroot =
         enter_chroot(&config, &root).map_err(StartFailure::in_container_step("prepare the container's bundle"))?;
-    guard::ensure_hierarchies_are_hidden()?;
+    cgroup_guard::ensure_hierarchies_are_hidden()?;
     let log = ErrorLog::install(&Path::new(BUNDLE).join("errors"))
         .map_err(StartFailure::in_container_step("open the launcher's log"))?;
     let started = build_and_start(init, root_switch).map_err(|error| log.to_start_failure(&error))?;
     started
         .pid()
         .map(|pid| pid.as_raw())
-        .ok_or_else(|| StartFailure::from_message(Stage::Launcher, "the container has no process"))
+        .ok_or_else(|| StartFailure::from_message(StartStage::Launcher, "the container has no process"))
 }
 
-fn build_and_start(init: Init, root_switch: RootSwitch) -> Result<Container, LibcontainerError> {
+fn build_and_start(init: InitCallback, root_switch: RootSwitch) -> Result<Container, LibcontainerError> {
     let mut container = ContainerBuilder::new("task".to_owned(), SyscallType::Linux)
         .with_root_path(BUNDLE)?
         .with_executor(init)
@@ -82,12 +86,12 @@ fn build_and_start(init: Init, root_switch: RootSwitch) -> Result<Container, Lib
 /// Returns the root's path with all symlinks resolved. Its mount points must be real directories, because the masked
 /// paths would miss a redirected `/proc`, and libcontainer writes below `ROOT/dev` by path before it changes the root.
 fn check_root(container: &ContainerSpec) -> Result<PathBuf, StartFailure> {
-    let opened = fs::canonicalize(&container.root).and_then(|path| Ok((paths::open(&path)?, path)));
+    let opened = fs::canonicalize(&container.root).and_then(|path| Ok((paths::open_o_path(&path)?, path)));
     let (root, path) =
         opened.map_err(StartFailure::in_container_step(format_args!("open the root {}", container.root.display())))?;
     let kernel_mounts = container.mounts.iter().filter_map(|mount| match mount.source {
-        Source::Proc => Some(("proc", mount.target.as_path())),
-        Source::Sysfs => Some(("sysfs", mount.target.as_path())),
+        ContainerMountSource::Proc => Some(("proc", mount.target.as_path())),
+        ContainerMountSource::Sysfs => Some(("sysfs", mount.target.as_path())),
         _ => None,
     });
     for (kind, target) in kernel_mounts.chain([("tmpfs", Path::new("/dev"))]) {
@@ -101,7 +105,7 @@ fn check_root(container: &ContainerSpec) -> Result<PathBuf, StartFailure> {
 }
 
 /// Writes the bundle and changes this process's root. The mounts last as long as the returned descriptor.
-fn enter_chroot(config: &Config, root: &Path) -> io::Result<OwnedFd> {
+fn enter_chroot(config: &OciConfig, root: &Path) -> io::Result<OwnedFd> {
     let scratch = ScratchTmpfs::mount()?;
     let apparmor = Path::new(APPARMOR_ENABLED);
     // libcontainer resolves the root's path here, and uses it after leaving the chroot.

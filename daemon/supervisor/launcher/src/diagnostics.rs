@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use libcontainer::error::LibcontainerError;
 use nomadd_executor::handshake;
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::report::{StartFailure, StartStage};
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
@@ -17,7 +17,7 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 pub fn report_panics(socket: &UnixStream) {
     let Ok(socket) = socket.try_clone() else { return };
     std::panic::set_hook(Box::new(move |panic| {
-        handshake::abort(&socket, &StartFailure::from_message(Stage::Launcher, panic))
+        handshake::report_and_exit(&socket, &StartFailure::from_message(StartStage::Launcher, panic))
     }));
 }
 
@@ -36,10 +36,12 @@ impl ErrorLog {
     /// Returns the failure to report. The first logged error is the innermost one.
     pub fn to_start_failure(&self, error: &LibcontainerError) -> StartFailure {
         match (fs::read_to_string(&self.0).unwrap_or_default().lines().next(), error) {
-            (Some(cause), _) => StartFailure::from_message(Stage::Runtime, cause),
-            (None, LibcontainerError::InvalidSpec(error)) => StartFailure::from_message(Stage::Runtime, error),
+            (Some(cause), _) => StartFailure::from_message(StartStage::ContainerRuntime, cause),
+            (None, LibcontainerError::InvalidSpec(error)) => {
+                StartFailure::from_message(StartStage::ContainerRuntime, error)
+            }
             // A process could not be created or was killed, so another attempt may succeed.
-            (None, error) => StartFailure::from_message(Stage::Launcher, error),
+            (None, error) => StartFailure::from_message(StartStage::Launcher, error),
         }
     }
 }

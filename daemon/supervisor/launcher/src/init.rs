@@ -18,23 +18,23 @@ use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nomadd_executor::container::{
-    self, Access, CONSOLE, ContainerSpec, DevSetup, NamespaceMode, Network, Source, Streams,
+    self, Access, CONSOLE, ContainerMountSource, ContainerSpec, DevSetup, NamespaceMode, Network, StdioMode,
 };
 use nomadd_executor::program::{self, SignalTarget};
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::Command;
 use nomadd_executor::sys::mount::{self as mount_api, MountScope};
 use nomadd_executor::sys::{self, security};
 use nomadd_executor::{handshake, netns, privileges};
 
 use crate::config::CgroupVersion;
-use crate::paths::{self, FileKind, Resolve};
-use crate::scratch::NONE;
+use crate::paths::{self, FileKind, SymlinkPolicy};
+use crate::scratch::NO_MOUNT_ARG;
 use crate::volumes::Volumes;
 
 /// The callback that libcontainer runs instead of executing the configured command.
 #[derive(Clone)]
-pub struct Init(Rc<Task>);
+pub struct InitCallback(Rc<Task>);
 
 struct Task {
     container: ContainerSpec,
@@ -48,7 +48,7 @@ struct Task {
     outputs: [OwnedFd; 2],
 }
 
-impl Init {
+impl InitCallback {
     /// Opens the host resources that the process needs.
     pub fn new(
         container: ContainerSpec,
@@ -57,7 +57,7 @@ impl Init {
         cgroup_version: CgroupVersion,
         socket: Rc<UnixStream>,
     ) -> Result<Self, StartFailure> {
-        let proc = paths::open(Path::new("/proc")).map_err(StartFailure::in_container_step("open /proc"))?;
+        let proc = paths::open_o_path(Path::new("/proc")).map_err(StartFailure::in_container_step("open /proc"))?;
         let outputs = [io::stdout().as_fd().try_clone_to_owned(), io::stderr().as_fd().try_clone_to_owned()];
         let [stdout, stderr] = outputs.map(|output| output.map_err(stdio_error));
         Ok(Self(Rc::new(Task {
@@ -72,15 +72,16 @@ impl Init {
     }
 }
 
-impl Executor for Init {
+impl Executor for InitCallback {
     fn validate(&self, _: &Spec) -> Result<(), ExecutorValidationError> {
         // This is the last call before the process waits for the launcher, which dies with the executor.
-        handshake::die_with_executor(&self.0.socket).or_else(|failure| handshake::abort(&self.0.socket, &failure))
+        handshake::die_with_executor(&self.0.socket)
+            .or_else(|failure| handshake::report_and_exit(&self.0.socket, &failure))
     }
 
     fn exec(&self, _: &Spec) -> Result<(), ExecutorError> {
         let Err(failure) = self.0.run();
-        handshake::abort(&self.0.socket, &failure)
+        handshake::report_and_exit(&self.0.socket, &failure)
     }
 }
 
@@ -97,7 +98,7 @@ impl Task {
         (1..).zip(&self.outputs).try_for_each(|(fd, output)| sys::duplicate_to(output, fd)).map_err(stdio_error)?;
         // Close the host descriptors, or the working directory could reach them through /proc/self/fd.
         sys::close_all_but(&**socket);
-        if container.streams == Streams::Terminal {
+        if container.streams == StdioMode::Terminal {
             use_console().map_err(stdio_error)?;
         }
         program::apply_limits(command)?;
@@ -106,19 +107,19 @@ impl Task {
         if container.init == container::Init::Minimal {
             fork_task(container)?;
         }
-        if container.streams == Streams::Terminal {
+        if container.streams == StdioMode::Terminal {
             sys::set_controlling_terminal()
-                .map_err(|error| StartFailure::from_io(Stage::Terminal, &error, "controlling terminal"))?;
+                .map_err(|error| StartFailure::from_io(StartStage::Terminal, &error, "controlling terminal"))?;
         }
         Err(program::execute(command, Some(container)))
     }
 
     fn set_up_mounts(&self) -> Result<(), StartFailure> {
         let container = &self.container;
-        let root = paths::open(Path::new("/")).map_err(StartFailure::in_container_step("open the root"))?;
+        let root = paths::open_o_path(Path::new("/")).map_err(StartFailure::in_container_step("open the root"))?;
         restrict_dev(container.dev).map_err(StartFailure::in_container_step("set up /dev"))?;
         if self.cgroup_version == CgroupVersion::V1 && container.namespaces.cgroup != NamespaceMode::Host {
-            for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
+            for mount in container.mounts.iter().filter(|mount| mount.source == ContainerMountSource::Cgroup) {
                 mount_cgroups_v1(&mount.target, mount.access)
                     .map_err(StartFailure::in_container_step("mount the cgroups"))?;
             }
@@ -144,10 +145,10 @@ impl Task {
         let has_volume_below =
             |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);
         let remount_writable = |path: &std::path::PathBuf| {
-            let mask = paths::open_beneath(root, path, Resolve::NoSymlinks).ok()?;
+            let mask = paths::open_beneath(root, path, SymlinkPolicy::NoSymlinks).ok()?;
             let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             let is_directory = paths::file_kind(&mask).ok()? == FileKind::Directory;
-            (is_directory && mount(NONE, path, NONE, flags, NONE).is_ok()).then_some(mask)
+            (is_directory && mount(NO_MOUNT_ARG, path, NO_MOUNT_ARG, flags, NO_MOUNT_ARG).is_ok()).then_some(mask)
         };
         self.container.masked_paths.iter().filter(has_volume_below).filter_map(remount_writable).collect()
     }
@@ -161,7 +162,7 @@ fn restrict_dev(dev: DevSetup) -> io::Result<()> {
     }
     // This symlink points to a masked path.
     drop(fs::remove_file("/dev/kcore"));
-    mount_api::set_attributes(paths::open(Path::new("/dev"))?, mount_api::NO_DEVICES, MountScope::Single)
+    mount_api::set_attributes(paths::open_o_path(Path::new("/dev"))?, mount_api::NO_DEVICES, MountScope::Single)
 }
 
 /// Mounts each v1 hierarchy read-only. One that cannot be mounted is skipped, since programs tolerate a missing
@@ -183,7 +184,13 @@ fn mount_cgroups_v1(mount_point: &Path, access: Access) -> io::Result<()> {
             name.split(',').try_for_each(|controller| symlink(name, mount_point.join(controller)))?;
         }
     }
-    Ok(mount(NONE, mount_point, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | restricted | read_only, NONE)?)
+    Ok(mount(
+        NO_MOUNT_ARG,
+        mount_point,
+        NO_MOUNT_ARG,
+        MsFlags::MS_REMOUNT | MsFlags::MS_BIND | restricted | read_only,
+        NO_MOUNT_ARG,
+    )?)
 }
 
 /// Reopens the terminal by its path in the container, so that `ttyname` works. If the job has mounted something else
@@ -206,10 +213,11 @@ fn use_console() -> io::Result<()> {
 /// Forks. The parent stays as PID 1 to reap and forward signals, and the child returns to become the task.
 fn fork_task(container: &ContainerSpec) -> Result<(), StartFailure> {
     sys::block_signals();
-    match sys::fork(None).map_err(|error| StartFailure::from_io(Stage::Fork, &error, "fork"))? {
+    match sys::fork(None).map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "fork"))? {
         sys::Fork::Child => {
             sys::start_session();
-            sys::die_with_parent().map_err(|error| StartFailure::from_io(Stage::Fork, &error, "parent death signal"))
+            sys::die_with_parent()
+                .map_err(|error| StartFailure::from_io(StartStage::Fork, &error, "parent death signal"))
         }
         sys::Fork::Parent(child) => {
             let _ = nix::sys::prctl::set_name(c"nomadd-init");
@@ -225,5 +233,5 @@ fn fork_task(container: &ContainerSpec) -> Result<(), StartFailure> {
 }
 
 fn stdio_error(error: io::Error) -> StartFailure {
-    StartFailure::from_io(Stage::Fork, &error, "standard streams")
+    StartFailure::from_io(StartStage::Fork, &error, "standard streams")
 }

@@ -5,10 +5,10 @@
 //! It is a separate binary because libcontainer forks and changes namespaces, which a multi-threaded process must not
 //! do.
 
+mod cgroup_guard;
 mod config;
 mod container;
 mod diagnostics;
-mod guard;
 mod init;
 mod mirror;
 mod paths;
@@ -23,8 +23,8 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use nix::sched::{CloneFlags, unshare};
-use nomadd_executor::record::Record;
-use nomadd_executor::report::{Stage, StartFailure};
+use nomadd_executor::record::KeyValueRecord;
+use nomadd_executor::report::{StartFailure, StartStage};
 use nomadd_executor::spec::TaskSpec;
 use nomadd_executor::{CONTROL_FD, handshake, program, sys};
 
@@ -41,27 +41,30 @@ fn main() -> ExitCode {
     let socket = Rc::new(socket);
     match launch(&socket) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => handshake::abort(&socket, &failure),
+        Err(failure) => handshake::report_and_exit(&socket, &failure),
     }
 }
 
 fn launch(socket: &Rc<UnixStream>) -> Result<(), StartFailure> {
-    let record = Record::receive(&**socket).map_err(|error| StartFailure::from_message(Stage::Spec, error))?;
-    let mut spec = TaskSpec::from_record(&record).map_err(|error| StartFailure::from_message(Stage::Spec, error))?;
+    let record =
+        KeyValueRecord::receive(&**socket).map_err(|error| StartFailure::from_message(StartStage::Spec, error))?;
+    let mut spec =
+        TaskSpec::from_record(&record).map_err(|error| StartFailure::from_message(StartStage::Spec, error))?;
     // Every mount from here on is in this namespace, which the kernel removes with its last process.
     unshare(CloneFlags::CLONE_NEWNS)
         .map_err(Into::into)
         .map_err(StartFailure::in_container_step("create a mount namespace"))?;
     match spec.container.take() {
         Some(container) => handshake::send_created(socket, container::create(*container, spec, socket)?),
-        None => become_host_task(&spec, socket).map(|never| match never {}),
+        None => exec_host_task(&spec, socket).map(|never| match never {}),
     }
 }
 
 /// Executes a task without a container, with mounts that only it and its children see.
-fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, StartFailure> {
-    let open =
-        |path| paths::open(Path::new(path)).map_err(StartFailure::in_container_step(format_args!("open {path}")));
+fn exec_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, StartFailure> {
+    let open = |path| {
+        paths::open_o_path(Path::new(path)).map_err(StartFailure::in_container_step(format_args!("open {path}")))
+    };
     let proc = open("/proc")?;
     Volumes::prepare(plan::for_host_task(&spec.mounts))?.install(&open("/")?, &proc)?;
     drop(proc);

@@ -17,7 +17,7 @@ use nix::sys::stat::{SFlag, fstat};
 use nomadd_executor::sys::mount::MountScope;
 
 use crate::paths::{self, proc_fd_path};
-use crate::scratch::{self, NONE};
+use crate::scratch::{self, NO_MOUNT_ARG};
 
 /// Covers `directory` with a writable mirror and returns the mirror's root, which the caller makes read-only later.
 ///
@@ -42,8 +42,8 @@ pub fn cover(directory: &OwnedFd, staging: &Path) -> io::Result<OwnedFd> {
     let original = fs::metadata(proc_fd_path(directory))?;
     chown(staging, Some(original.uid()), Some(original.gid()))?;
     fs::set_permissions(staging, Permissions::from_mode(original.mode() & 0o7777))?;
-    let mirror = paths::open(staging)?;
-    mount(Some(&proc_fd_path(&mirror)), &proc_fd_path(directory), NONE, MsFlags::MS_MOVE, NONE)?;
+    let mirror = paths::open_o_path(staging)?;
+    mount(Some(&proc_fd_path(&mirror)), &proc_fd_path(directory), NO_MOUNT_ARG, MsFlags::MS_MOVE, NO_MOUNT_ARG)?;
     Ok(mirror)
 }
 

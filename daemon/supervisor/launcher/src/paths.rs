@@ -24,7 +24,7 @@ pub enum FileKind {
 
 /// How links beneath a directory are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Resolve {
+pub enum SymlinkPolicy {
     /// The directory is the root: absolute links and `..` stay in it.
     InRoot,
     /// A link is rejected, and so is a path that leaves the directory.
@@ -32,7 +32,7 @@ pub enum Resolve {
 }
 
 /// Opens a path of the host with `O_PATH`.
-pub fn open(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_o_path(path: &Path) -> io::Result<OwnedFd> {
     // `O_DIRECTORY` triggers an automount.
     match fcntl::open(path, PATH_FD_FLAGS | OFlag::O_DIRECTORY, Mode::empty()) {
         Err(Errno::ENOTDIR) => Ok(fcntl::open(path, PATH_FD_FLAGS, Mode::empty())?),
@@ -57,12 +57,12 @@ pub fn file_kind(file: &OwnedFd) -> io::Result<FileKind> {
 }
 
 /// Opens a path beneath a directory with `O_PATH`, without following the magic links of `/proc`.
-pub fn open_beneath(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<OwnedFd> {
+pub fn open_beneath(directory: &OwnedFd, path: &Path, symlink_policy: SymlinkPolicy) -> io::Result<OwnedFd> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let relative = if relative.as_os_str().is_empty() { Path::new(".") } else { relative };
-    let flags = match resolve {
-        Resolve::InRoot => ResolveFlag::RESOLVE_IN_ROOT,
-        Resolve::NoSymlinks => ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS,
+    let flags = match symlink_policy {
+        SymlinkPolicy::InRoot => ResolveFlag::RESOLVE_IN_ROOT,
+        SymlinkPolicy::NoSymlinks => ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS,
     };
     let how = OpenHow::new().flags(PATH_FD_FLAGS).resolve(flags | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let mut attempts = (0..MAX_ATTEMPTS).map(|_| fcntl::openat2(directory, relative, how));
@@ -85,34 +85,34 @@ pub fn create_mount_point(
     kind: FileKind,
     make_writable: &mut MakeWritable<'_>,
 ) -> io::Result<OwnedFd> {
-    create(root, path, kind, Resolve::InRoot, MAX_LINKS, make_writable)
+    create(root, path, kind, SymlinkPolicy::InRoot, MAX_LINKS, make_writable)
 }
 
 /// Opens or creates a directory inside the root, rejecting any symlink in its path.
 pub fn create_dir_no_symlinks(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
-    create(root, path, FileKind::Directory, Resolve::NoSymlinks, 0, &mut |_| Err(Errno::EROFS.into()))
+    create(root, path, FileKind::Directory, SymlinkPolicy::NoSymlinks, 0, &mut |_| Err(Errno::EROFS.into()))
 }
 
 fn create(
     root: &OwnedFd,
     path: &Path,
     kind: FileKind,
-    resolve: Resolve,
+    symlink_policy: SymlinkPolicy,
     remaining_links: usize,
     make_writable: &mut MakeWritable<'_>,
 ) -> io::Result<OwnedFd> {
-    match open_beneath(root, path, resolve) {
+    match open_beneath(root, path, symlink_policy) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         found => return found,
     }
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::EINVAL)?;
-    let directory = create(root, parent, FileKind::Directory, resolve, remaining_links, make_writable)?;
+    let directory = create(root, parent, FileKind::Directory, symlink_policy, remaining_links, make_writable)?;
     if let Ok(link) = fcntl::readlinkat(&directory, name) {
         return create(
             root,
             &parent.join(link),
             kind,
-            resolve,
+            symlink_policy,
             remaining_links.checked_sub(1).ok_or(Errno::ELOOP)?,
             make_writable,
         );
@@ -127,7 +127,7 @@ fn create(
         created => created,
     };
     match created {
-        Ok(()) | Err(Errno::EEXIST) => open_beneath(root, path, resolve),
+        Ok(()) | Err(Errno::EEXIST) => open_beneath(root, path, symlink_policy),
         Err(error) => Err(error.into()),
     }
 }

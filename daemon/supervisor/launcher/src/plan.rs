@@ -9,11 +9,12 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 use nomadd_executor::container::{
-    Access, ContainerSpec, DevSetup, Mount, MountFlags, NamespaceMode, PrivilegeMode, Propagation, Recursion, Source,
+    Access, ContainerMountSource, ContainerSpec, DevSetup, Mount, MountFlags, NamespaceMode, PrivilegeMode,
+    Propagation, Recursion,
 };
 use nomadd_executor::sys::mount::{NO_DEVICES, NO_EXEC, NO_SUID, READ_ONLY};
 
-use crate::guard::CGROUP_ROOT;
+use crate::cgroup_guard::CGROUP_ROOT;
 
 /// The devices that every container has.
 const DEFAULT_DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
@@ -35,7 +36,7 @@ pub fn for_host_task(mounts: &[Mount]) -> Vec<PlannedMount> {
 
 /// The mounts of a container, in order.
 pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
-    let device_attributes = device_attribute(container);
+    let nodev = nodev_attribute(container);
     // A container that cannot mount has nothing to propagate. With shared propagation, the launcher's own mounts below
     // the volume would leak to the host.
     let bidirectional_flags = (!container.capabilities.contains("CAP_SYS_ADMIN")).then_some(MsFlags::MS_SLAVE);
@@ -43,43 +44,43 @@ pub fn for_container(container: &ContainerSpec) -> Vec<PlannedMount> {
     if container.namespaces.cgroup == NamespaceMode::Host {
         // Mounting cgroupfs in the host's cgroup namespace would reset the options of the host's mount, so bind it
         // instead.
-        for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
-            let source = Source::Bind { path: CGROUP_ROOT.into(), recursion: Recursion::Recursive };
-            plan.push(plan_mount(Mount { source, ..mount.clone() }, device_attributes, None));
+        for mount in container.mounts.iter().filter(|mount| mount.source == ContainerMountSource::Cgroup) {
+            let source = ContainerMountSource::Bind { path: CGROUP_ROOT.into(), recursion: Recursion::Recursive };
+            plan.push(plan_mount(Mount { source, ..mount.clone() }, nodev, None));
         }
     }
     if container.dev == DevSetup::Standard {
         if container.namespaces.ipc == NamespaceMode::Host {
             let ipc_directories = ["/dev/shm", "/dev/mqueue"].map(Path::new).into_iter().filter(|path| path.is_dir());
             plan.extend(
-                ipc_directories
-                    .map(|path| plan_mount(non_recursive_bind(path, path, Access::ReadWrite), device_attributes, None)),
+                ipc_directories.map(|path| plan_mount(non_recursive_bind(path, path, Access::ReadWrite), nodev, None)),
             );
         }
         // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still
         // lets the device be written, but protects the host's device node.
         let default_devices = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
         let configured_devices =
-            container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
+            container.devices.iter().map(|device| (device.host_path.as_path(), device.target.as_path()));
         let plan_device =
             |(host, target)| plan_mount(non_recursive_bind(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
         plan.extend(default_devices.chain(configured_devices).map(plan_device));
     }
-    let task_mounts =
-        container.mounts.iter().filter(|entry| !matches!(entry.source, Source::Proc | Source::Sysfs | Source::Cgroup));
-    plan.extend(task_mounts.map(|mount| plan_mount(mount.clone(), device_attributes, bidirectional_flags)));
+    let task_mounts = container.mounts.iter().filter(|entry| {
+        !matches!(entry.source, ContainerMountSource::Proc | ContainerMountSource::Sysfs | ContainerMountSource::Cgroup)
+    });
+    plan.extend(task_mounts.map(|mount| plan_mount(mount.clone(), nodev, bidirectional_flags)));
     plan
 }
 
 /// Returns the mount attribute that blocks unconfigured device nodes. It replaces a device filter, which libcontainer
 /// supports on cgroup v2 only with libbpf.
-pub fn device_attribute(container: &ContainerSpec) -> u64 {
+pub fn nodev_attribute(container: &ContainerSpec) -> u64 {
     if container.privileged == PrivilegeMode::Privileged { 0 } else { NO_DEVICES }
 }
 
 fn non_recursive_bind(path: &Path, target: &Path, access: Access) -> Mount {
     Mount {
-        source: Source::Bind { path: path.into(), recursion: Recursion::NonRecursive },
+        source: ContainerMountSource::Bind { path: path.into(), recursion: Recursion::NonRecursive },
         ..Mount::bind("", target, access)
     }
 }

@@ -13,7 +13,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nomadd_executor::sys::mount::{MountScope, clone_tree};
 
 /// An omitted argument of `mount`.
-pub const NONE: Option<&str> = None;
+pub const NO_MOUNT_ARG: Option<&str> = None;
 /// The mount point, in the launcher and, while volumes are moved into place, in the task.
 pub const MOUNT_POINT: &str = "/proc/fs";
 
@@ -51,11 +51,11 @@ impl ScratchTmpfs {
 
 /// Changes the propagation of a mount.
 pub fn set_propagation(path: &Path, flags: MsFlags) -> io::Result<()> {
-    Ok(mount(NONE, path, NONE, flags, NONE)?)
+    Ok(mount(NO_MOUNT_ARG, path, NO_MOUNT_ARG, flags, NO_MOUNT_ARG)?)
 }
 
 /// Binds `source` to `target`.
 pub fn bind(source: &Path, target: &Path, scope: MountScope) -> io::Result<()> {
     let recursive = if scope == MountScope::Recursive { MsFlags::MS_REC } else { MsFlags::empty() };
-    Ok(mount(Some(source), target, NONE, MsFlags::MS_BIND | recursive, NONE)?)
+    Ok(mount(Some(source), target, NO_MOUNT_ARG, MsFlags::MS_BIND | recursive, NO_MOUNT_ARG)?)
 }

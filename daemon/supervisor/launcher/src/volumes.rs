@@ -10,14 +10,14 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::fstat;
 use nix::unistd::{chdir, fchdir};
-use nomadd_executor::container::{Mount, Recursion, Source};
+use nomadd_executor::container::{ContainerMountSource, Mount, Recursion};
 use nomadd_executor::report::StartFailure;
 use nomadd_executor::sys::mount::{self as mount_api, MountScope};
 
 use crate::mirror;
-use crate::paths::{self, FileKind, Resolve, proc_fd_path};
+use crate::paths::{self, FileKind, SymlinkPolicy, proc_fd_path};
 use crate::plan::PlannedMount;
-use crate::scratch::{self, MOUNT_POINT, NONE, ScratchTmpfs};
+use crate::scratch::{self, MOUNT_POINT, NO_MOUNT_ARG, ScratchTmpfs};
 
 /// Prepared mounts in a detached tree, each named by its index.
 pub struct Volumes {
@@ -51,7 +51,7 @@ impl Volumes {
     pub fn install(&self, root: &OwnedFd, proc: &OwnedFd) -> Result<(), StartFailure> {
         let attach = || {
             fchdir(proc)?;
-            mount_api::attach(&self.tree, paths::open_beneath(root, Path::new(MOUNT_POINT), Resolve::NoSymlinks)?)
+            mount_api::attach(&self.tree, paths::open_beneath(root, Path::new(MOUNT_POINT), SymlinkPolicy::NoSymlinks)?)
         };
         attach().map_err(StartFailure::in_container_step("set up the staging area for mounts"))?;
         let mut mirrors = Vec::new();
@@ -75,7 +75,7 @@ impl Volumes {
         root: &OwnedFd,
         mirrors: &mut Vec<OwnedFd>,
     ) -> io::Result<()> {
-        let staged = paths::open_beneath(&self.tree, Path::new(&index.to_string()), Resolve::NoSymlinks)?;
+        let staged = paths::open_beneath(&self.tree, Path::new(&index.to_string()), SymlinkPolicy::NoSymlinks)?;
         let mut make_writable = |directory: &OwnedFd| -> io::Result<OwnedFd> {
             let mirror = mirror::cover(directory, &proc_fd_path(&self.tree).join(format!("mirror-{}", mirrors.len())))?;
             mirrors.push(mirror.try_clone()?);
@@ -87,20 +87,23 @@ impl Volumes {
             // The target is in the scratch tmpfs, and would be unmounted with it.
             return Err(Errno::EBUSY.into());
         }
-        mount(Some(&proc_fd_path(&staged)), &proc_fd_path(&target), NONE, MsFlags::MS_MOVE, NONE)?;
+        mount(Some(&proc_fd_path(&staged)), &proc_fd_path(&target), NO_MOUNT_ARG, MsFlags::MS_MOVE, NO_MOUNT_ARG)?;
         planned
             .propagation
             .map_or(Ok(()), |flags| scratch::set_propagation(&proc_fd_path(&staged), flags | MsFlags::MS_REC))
     }
 }
 
-fn open_source(source: &Source) -> io::Result<Option<OwnedFd>> {
+fn open_source(source: &ContainerMountSource) -> io::Result<Option<OwnedFd>> {
     match source {
-        Source::Bind { path, .. } => paths::open(path).map(Some),
-        Source::BindBeneath { directory, path } => {
-            paths::open_beneath(&paths::open(directory)?, path, Resolve::NoSymlinks).map(Some)
+        ContainerMountSource::Bind { path, .. } => paths::open_o_path(path).map(Some),
+        ContainerMountSource::BindBeneath { directory, path } => {
+            paths::open_beneath(&paths::open_o_path(directory)?, path, SymlinkPolicy::NoSymlinks).map(Some)
         }
-        Source::Tmpfs { .. } | Source::Proc | Source::Sysfs | Source::Cgroup => Ok(None),
+        ContainerMountSource::Tmpfs { .. }
+        | ContainerMountSource::Proc
+        | ContainerMountSource::Sysfs
+        | ContainerMountSource::Cgroup => Ok(None),
     }
 }
 
@@ -111,11 +114,11 @@ fn stage_mount(planned: &PlannedMount, source_fd: Option<OwnedFd>, staging_path:
                 FileKind::Directory => fs::create_dir(staging_path)?,
                 FileKind::File => drop(File::create_new(staging_path)?),
             }
-            let is_single = matches!(source, Source::Bind { recursion: Recursion::NonRecursive, .. });
+            let is_single = matches!(source, ContainerMountSource::Bind { recursion: Recursion::NonRecursive, .. });
             let scope = if is_single { MountScope::Single } else { MountScope::Recursive };
             scratch::bind(&Path::new("/proc").join(proc_fd_path(&source_fd)), staging_path, scope)?;
         }
-        (None, Source::Tmpfs { size, mode, uid, gid }) => {
+        (None, ContainerMountSource::Tmpfs { size, mode, uid, gid }) => {
             let size = size.map(|size| format!(",size={size}")).unwrap_or_default();
             let options = format!("mode={mode:o},uid={uid},gid={gid}{size}");
             fs::create_dir(staging_path)?;
@@ -124,15 +127,17 @@ fn stage_mount(planned: &PlannedMount, source_fd: Option<OwnedFd>, staging_path:
         (None, _) => return Err(Errno::EINVAL.into()),
     }
     // A remount would leave the mounts below a read-only volume writable.
-    mount_api::set_attributes(paths::open(staging_path)?, planned.attributes, MountScope::Recursive)
+    mount_api::set_attributes(paths::open_o_path(staging_path)?, planned.attributes, MountScope::Recursive)
 }
 
 fn mount_error(mount: &Mount) -> impl FnOnce(io::Error) -> StartFailure {
     let source = match &mount.source {
-        Source::Bind { path, .. } => path.clone(),
-        Source::BindBeneath { directory, path } => directory.join(path),
-        Source::Tmpfs { .. } => PathBuf::from("tmpfs"),
-        Source::Proc | Source::Sysfs | Source::Cgroup => PathBuf::from("a kernel file system"),
+        ContainerMountSource::Bind { path, .. } => path.clone(),
+        ContainerMountSource::BindBeneath { directory, path } => directory.join(path),
+        ContainerMountSource::Tmpfs { .. } => PathBuf::from("tmpfs"),
+        ContainerMountSource::Proc | ContainerMountSource::Sysfs | ContainerMountSource::Cgroup => {
+            PathBuf::from("a kernel file system")
+        }
     };
     StartFailure::in_container_step(format!("mount {} at {}", source.display(), mount.target.display()))
 }

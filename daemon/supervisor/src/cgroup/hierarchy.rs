@@ -41,7 +41,7 @@ impl Hierarchies {
     }
 
     /// Parses `/proc/mounts`. `read_controllers` returns the content of `cgroup.controllers` at a root.
-    pub fn parse(mounts: &str, controllers: impl Fn(&Path) -> String) -> Self {
+    pub fn parse(mounts: &str, read_controllers: impl Fn(&Path) -> String) -> Self {
         let mut hierarchies = Self::default();
         for line in mounts.lines() {
             let mut fields = line.split(' ').skip(1);
@@ -53,7 +53,7 @@ impl Hierarchies {
             let path = PathBuf::from(path);
             match kind {
                 "cgroup2" if hierarchies.unified.is_none() => {
-                    let text = controllers(&path);
+                    let text = read_controllers(&path);
                     let is_available =
                         |controller: &Controller| text.split_ascii_whitespace().any(|c| c == controller.as_str());
                     hierarchies.unified_controllers = Controller::ALL.into_iter().filter(is_available).collect();
@@ -92,12 +92,12 @@ impl Hierarchies {
     /// Returns the distinct roots in use, v2 first.
     pub fn roots(&self) -> impl Iterator<Item = &Path> {
         let mut v1: BTreeSet<&Path> = self.v1.values().map(PathBuf::as_path).collect();
-        v1.extend(self.cpu_accounting());
+        v1.extend(self.cpu_accounting_root());
         self.unified.as_deref().into_iter().chain(v1)
     }
 
     /// Returns the v1 CPU accounting root on hosts without v2, which always accounts CPU time.
-    pub(super) fn cpu_accounting(&self) -> Option<&Path> {
+    pub(super) fn cpu_accounting_root(&self) -> Option<&Path> {
         if self.unified.is_some() { None } else { self.cpuacct.as_deref() }
     }
 
@@ -127,7 +127,7 @@ impl Hierarchies {
             }
         }
         if let Some(root) =
-            self.cpu_accounting().filter(|root| !found.iter().any(|(_, existing_root, _)| existing_root == root))
+            self.cpu_accounting_root().filter(|root| !found.iter().any(|(_, existing_root, _)| existing_root == root))
         {
             found.push(("cpuacct".to_owned(), root.to_owned(), Vec::new()));
         }
@@ -205,7 +205,7 @@ mod tests {
         let without_v2: String =
             HYBRID.lines().filter(|line| !line.contains("cgroup2")).map(|l| format!("{l}\n")).collect();
         let found = Hierarchies::parse(&without_v2, |_| String::new());
-        assert_eq!(found.cpu_accounting(), Some(Path::new("/sys/fs/cgroup/cpu,cpuacct")));
+        assert_eq!(found.cpu_accounting_root(), Some(Path::new("/sys/fs/cgroup/cpu,cpuacct")));
         assert_eq!(found.unit_hierarchies(&Limits::default())[0].0, "name=systemd");
     }
 

@@ -23,7 +23,7 @@ use crate::start::StartError;
 
 /// One controller of one cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControllerTarget {
+pub struct CgroupController {
     pub controller: Controller,
     /// The root of the hierarchy.
     pub root: PathBuf,
@@ -32,7 +32,7 @@ pub struct ControllerTarget {
     pub is_v2: bool,
 }
 
-impl ControllerTarget {
+impl CgroupController {
     /// Writes the limits of this controller.
     pub fn apply(&self, limits: &Limits) -> Result<(), StartError> {
         let (directory, root, v2) = (self.directory.clone(), self.root.clone(), self.is_v2);

@@ -3,23 +3,23 @@
 use std::path::{Component, Path};
 
 use nomadd_executor::cgroup;
-use nomadd_executor::spec::{Cgroup, CgroupOwner, Requirement};
+use nomadd_executor::spec::{Cgroup, CgroupOwner, SettingRequirement};
 
 use super::hierarchy::{ControllerRoot, Hierarchies};
-use super::limits::ControllerTarget;
+use super::limits::CgroupController;
 use super::{CgroupError, Controller};
 use crate::spec::{CgroupOverride, DiskLimitKind, Limits};
 use crate::start::StartError;
 
 /// Cgroup settings: the file, its value, and whether the write must succeed.
-pub type Settings = Vec<(String, String, Requirement)>;
+pub type Settings = Vec<(String, String, SettingRequirement)>;
 
 /// The cgroups of a task, other than those that systemd manages.
 #[derive(Debug, Clone, Default)]
 pub struct CgroupPlan {
     /// The cgroups that the task joins.
     pub cgroups: Vec<Cgroup>,
-    controller_targets: Vec<ControllerTarget>,
+    cgroup_controllers: Vec<CgroupController>,
 }
 
 impl CgroupPlan {
@@ -29,7 +29,7 @@ impl CgroupPlan {
             setting: failure.context,
             source: std::io::Error::from_raw_os_error(failure.errno),
         })?;
-        self.controller_targets.iter().try_for_each(|target| target.apply(limits))
+        self.cgroup_controllers.iter().try_for_each(|target| target.apply(limits))
     }
 }
 
@@ -45,27 +45,31 @@ pub fn for_task(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Resu
         (Controller::Cpuset, limits.cores.is_some()),
         (Controller::Pids, limits.pids.is_some()),
     ];
-    let target = |(controller, is_needed): (Controller, bool)| {
+    let cgroup_controller = |(controller, is_needed): (Controller, bool)| {
         let controller_root = hierarchies.root_of(controller).filter(|_| is_needed)?;
         let (ControllerRoot::V1(root) | ControllerRoot::V2(root)) = controller_root;
         let is_v2 = matches!(controller_root, ControllerRoot::V2(_));
-        Some(ControllerTarget { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
+        Some(CgroupController { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
     };
-    let controller_targets: Vec<_> = controllers.into_iter().filter_map(target).collect();
-    let always_joined = hierarchies.unified.as_deref().into_iter().chain(hierarchies.cpu_accounting());
+    let cgroup_controllers: Vec<_> = controllers.into_iter().filter_map(cgroup_controller).collect();
+    let always_joined = hierarchies.unified.as_deref().into_iter().chain(hierarchies.cpu_accounting_root());
     let mut cgroups: Vec<Cgroup> = Vec::new();
-    for directory in
-        always_joined.chain(controller_targets.iter().map(|target| &*target.root)).map(|root| root.join(name))
+    for directory in always_joined
+        .chain(cgroup_controllers.iter().map(|cgroup_controller| &*cgroup_controller.root))
+        .map(|root| root.join(name))
     {
         if !cgroups.iter().any(|cgroup| cgroup.directory == directory) {
             cgroups.push(Cgroup { directory, owner: CgroupOwner::Task, settings: Vec::new() });
         }
     }
-    Ok(CgroupPlan { cgroups, controller_targets })
+    Ok(CgroupPlan { cgroups, cgroup_controllers })
 }
 
 /// Plans the cgroups that a job specifies in place of the task's own. They must exist below the hierarchy roots.
-pub fn for_override(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride) -> Result<CgroupPlan, CgroupError> {
+pub fn plan_for_override(
+    hierarchies: &Hierarchies,
+    cgroup_override: &CgroupOverride,
+) -> Result<CgroupPlan, CgroupError> {
     let existing = |root: Option<&Path>, cgroup: &str| {
         let error = |reason| CgroupError::Override { cgroup: cgroup.to_owned(), reason };
         let root = root.ok_or_else(|| error("is in a hierarchy that this host does not have"))?;
@@ -97,7 +101,7 @@ pub fn for_override(hierarchies: &Hierarchies, cgroup_override: &CgroupOverride)
             })
             .collect(),
     }?;
-    Ok(CgroupPlan { cgroups, controller_targets: Vec::new() })
+    Ok(CgroupPlan { cgroups, cgroup_controllers: Vec::new() })
 }
 
 /// Rejects an invalid list of cores.
@@ -186,12 +190,12 @@ fn is_core_list(cores: &str) -> bool {
     })
 }
 
-fn required(file: &str, value: impl ToString) -> (String, String, Requirement) {
-    (file.to_owned(), value.to_string(), Requirement::Required)
+fn required(file: &str, value: impl ToString) -> (String, String, SettingRequirement) {
+    (file.to_owned(), value.to_string(), SettingRequirement::Required)
 }
 
-fn optional(file: &str, value: impl ToString) -> (String, String, Requirement) {
-    (file.to_owned(), value.to_string(), Requirement::Optional)
+fn optional(file: &str, value: impl ToString) -> (String, String, SettingRequirement) {
+    (file.to_owned(), value.to_string(), SettingRequirement::Optional)
 }
 
 #[cfg(test)]
@@ -216,7 +220,7 @@ mod tests {
             let unified = hierarchies.unified.as_ref().map(|root| root.join("nomad.slice/x"));
             assert!(unified.is_none_or(|unified| plan.cgroups[0].directory == unified));
             plan.cgroups.iter().for_each(|cgroup| fs::create_dir_all(&cgroup.directory).unwrap());
-            for target in &plan.controller_targets {
+            for target in &plan.cgroup_controllers {
                 if target.is_v2 && target.controller == Controller::Cpu {
                     fs::write(target.directory.join("cpu.max"), "max 100000").unwrap();
                 }
@@ -322,7 +326,7 @@ mod tests {
     #[test]
     fn cgroup_override_cannot_escape_its_hierarchy() {
         let hierarchies = Hierarchies::parse("c /proc cgroup2 rw 0 0\n", |_| String::new());
-        let plan_override = |cgroup: &str| for_override(&hierarchies, &CgroupOverride::V2(cgroup.into()));
+        let plan_override = |cgroup: &str| plan_for_override(&hierarchies, &CgroupOverride::V2(cgroup.into()));
         for good in ["self", "/self", "/proc/self"] {
             assert_eq!(plan_override(good).unwrap().cgroups[0].directory, Path::new("/proc/self"), "{good}");
         }
@@ -330,6 +334,6 @@ mod tests {
             assert!(plan_override(bad).is_err(), "{bad}");
         }
         let v1 = CgroupOverride::V1(BTreeMap::from([("../x".to_owned(), "y".to_owned())]));
-        assert!(for_override(&hierarchies, &v1).is_err());
+        assert!(plan_for_override(&hierarchies, &v1).is_err());
     }
 }

@@ -34,7 +34,11 @@ impl ServiceManager {
             return Ok(Self::System);
         }
         let directory = env::var_os("XDG_RUNTIME_DIR").map_or_else(|| format!("/run/user/{uid}").into(), PathBuf::from);
-        if directory.join("systemd").is_dir() { Ok(Self::User(directory)) } else { Err(SystemdError::NoManager(uid)) }
+        if directory.join("systemd").is_dir() {
+            Ok(Self::User(directory))
+        } else {
+            Err(SystemdError::NoUserManager(uid))
+        }
     }
 
     /// Returns the directory of unit files that last until the next boot.

@@ -5,7 +5,7 @@
 //! each part is truncated to 40 bytes. The unit's description has the full names.
 
 use super::manager::ServiceManager;
-use crate::spec::{Labels, TaskHandleId};
+use crate::spec::{TaskHandleId, TaskLabels};
 
 /// The longest part of a name, in bytes.
 const MAX_PART_BYTES: usize = 40;
@@ -71,7 +71,7 @@ pub fn own_service<'a>(cgroups: &'a str, manager: &ServiceManager) -> Option<&'a
 
 /// Returns the preferred unit name of a task and a fallback. The fallback distinguishes tasks whose preferred names
 /// collide, such as `a-b` and `a_b`.
-pub fn service_names(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
+pub fn service_names(id: &TaskHandleId, labels: &TaskLabels) -> [String; 2] {
     let name = |task: String| {
         let (job, group, allocation) =
             (sanitize_part(&labels.job), sanitize_part(&labels.group), short_id(&id.allocation));
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     fn names(job: &str, task: &str) -> [String; 2] {
-        let labels = Labels { job: job.into(), group: "g".into(), restart_count: 3, ..Labels::default() };
+        let labels = TaskLabels { job: job.into(), group: "g".into(), restart_count: 3, ..TaskLabels::default() };
         service_names(&TaskHandleId::new("0a1b2c3d-1111-2222-3333-444455556666", task), &labels)
     }
 

@@ -6,12 +6,12 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use nomadd_executor::{DELEGATED_CONTROLLERS, UNIT_ARGUMENT};
+use nomadd_executor::{DELEGATED_CONTROLLERS, SYSTEMD_MODE_ARGUMENT};
 use zbus::{Fd, Variant};
 
 use super::manager::ServiceManager;
 use crate::executor_manager;
-use crate::spec::{DiskLimit, DiskLimitKind, Labels, Limits, ProcessSpec, TaskHandleId, to_single_line};
+use crate::spec::{DiskLimit, DiskLimitKind, Limits, ProcessSpec, TaskHandleId, TaskLabels, to_single_line};
 
 /// The time that systemd allows an executor beyond the kill timeout, to kill the task and store its exit status.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(20);
@@ -62,7 +62,7 @@ pub fn for_task<'a>(
     let UnitPlacement { slice, agent_service, host_state } = placement;
     let executor = executor.to_string_lossy().into_owned();
     let arguments =
-        vec![executor_manager::executor_name(spec).to_owned(), UNIT_ARGUMENT.to_owned(), spec.id.to_string()];
+        vec![executor_manager::executor_name(spec).to_owned(), SYSTEMD_MODE_ARGUMENT.to_owned(), spec.id.to_string()];
     let stop_timeout_us = (spec.kill_timeout + STOP_GRACE_PERIOD).as_micros();
     let mut properties: Vec<Property<'a>> = vec![
         ("Description", description(&spec.id, &spec.labels).into()),
@@ -207,8 +207,8 @@ fn cpu_mask(cores: &str) -> Vec<u8> {
     mask
 }
 
-fn description(id: &TaskHandleId, labels: &Labels) -> String {
-    let Labels { namespace, job, group, node_id: _, restart_count: _ } = labels;
+fn description(id: &TaskHandleId, labels: &TaskLabels) -> String {
+    let TaskLabels { namespace, job, group, node_id: _, restart_count: _ } = labels;
     to_single_line(&format!(
         "nomadd: task {} of {job}.{group}, namespace {namespace}, allocation {}",
         id.task, id.allocation
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn control_characters_in_names_are_replaced() {
-        let labels = Labels { job: "a\nExecStart=/bin/x".into(), ..Labels::default() };
+        let labels = TaskLabels { job: "a\nExecStart=/bin/x".into(), ..TaskLabels::default() };
         let id = TaskHandleId::new("id", "t\0");
         assert!(description(&id, &labels).contains("a ExecStart"));
         assert!(labels.journal_fields(&id).iter().all(|field| !field.contains(&b'\n') && !field.contains(&0)));

@@ -25,7 +25,7 @@ const ALGORITHMS: [(Algorithm, &str, usize); 4] = [
 
 /// The sum that a download must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HashValue {
+pub struct ExpectedChecksum {
     /// How it is computed.
     pub algorithm: Algorithm,
     /// The sum in lower-case hexadecimal.
@@ -36,7 +36,7 @@ pub struct HashValue {
 #[derive(Clone, PartialEq, Eq)]
 pub enum Checksum {
     /// The sum itself.
-    Sum(HashValue),
+    Sum(ExpectedChecksum),
     /// The URL of a checksum file in the format of `sha256sum`.
     FileUrl(String),
 }
@@ -47,19 +47,19 @@ impl Checksum {
         let invalid = |reason: &str| option_error("checksum", reason);
         let usage = "must be md5, sha1, sha256 or sha512, a colon and the sum, or file: and an http(s) URL";
         let Some((name, value)) = text.trim().split_once(':') else {
-            return HashValue::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(usage));
+            return ExpectedChecksum::from_hex(text.trim()).map(Self::Sum).ok_or_else(|| invalid(usage));
         };
         if name == "file" && (value.starts_with("http://") || value.starts_with("https://")) {
             return Ok(Self::FileUrl(value.to_owned()));
         }
         let entry = ALGORITHMS.into_iter().find(|(_, candidate, _)| candidate.eq_ignore_ascii_case(name));
         let (algorithm, name, digits) = entry.ok_or_else(|| invalid(usage))?;
-        let sum = HashValue::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
+        let sum = ExpectedChecksum::from_hex(value.trim()).filter(|sum| sum.algorithm == algorithm);
         sum.map(Self::Sum).ok_or_else(|| invalid(&format!("must have {digits} hexadecimal digits after {name}:")))
     }
 }
 
-impl HashValue {
+impl ExpectedChecksum {
     /// Infers the algorithm from the sum's length.
     fn from_hex(hex: &str) -> Option<Self> {
         let (algorithm, ..) = ALGORITHMS.into_iter().find(|(.., digits)| *digits == hex.len())?;
@@ -81,14 +81,14 @@ impl HashValue {
     }
 }
 
-fn parse_list_line(line: &str) -> Option<(HashValue, &str)> {
+fn parse_list_line(line: &str) -> Option<(ExpectedChecksum, &str)> {
     let line = line.trim();
     let (hex, file) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-    if let Some(sum) = HashValue::from_hex(hex) {
+    if let Some(sum) = ExpectedChecksum::from_hex(hex) {
         return Some((sum, file.trim_start().trim_start_matches('*')));
     }
     let (prefix, hex) = line.rsplit_once('=')?;
-    Some((HashValue::from_hex(hex.trim())?, prefix.trim_end().strip_suffix(')')?.split_once('(')?.1))
+    Some((ExpectedChecksum::from_hex(hex.trim())?, prefix.trim_end().strip_suffix(')')?.split_once('(')?.1))
 }
 
 #[cfg(test)]
@@ -105,10 +105,10 @@ mod tests {
             [gnu, format!("\u{feff}{expected}\n"), format!("SHA256 (x) = {other}\nSHA256 (dist/a b.zip) = {expected}")];
         for list in texts.map(String::into_bytes).into_iter().chain([utf16]) {
             assert_eq!(
-                HashValue::find_in_list(&list, "a b.zip"),
-                Some(HashValue { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) })
+                ExpectedChecksum::find_in_list(&list, "a b.zip"),
+                Some(ExpectedChecksum { algorithm: Algorithm::Sha256, hex: "ab".repeat(32) })
             );
         }
-        assert_eq!(HashValue::find_in_list(format!("{other}  b.zip").as_bytes(), "a.zip"), None);
+        assert_eq!(ExpectedChecksum::find_in_list(format!("{other}  b.zip").as_bytes(), "a.zip"), None);
     }
 }

@@ -85,7 +85,9 @@ mod tests {
     #[test]
     fn a_tagged_archive_is_loaded_even_if_the_tag_is_already_stored() {
         let force_pull = |config: Value| {
-            ImageSource::read(&ConfigReader::interpolated("docker", &keys::KEYS, &config).unwrap()).unwrap().force_pull
+            ImageSource::read(&ConfigReader::from_interpolated("docker", &keys::KEYS, &config).unwrap())
+                .unwrap()
+                .force_pull
         };
         assert!(force_pull(json!({"image": "redis:7", "load": "image.tar"})));
         assert!(!force_pull(json!({"image": "redis:7"})));

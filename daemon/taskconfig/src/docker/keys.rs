@@ -1,130 +1,131 @@
 //! The `config` keys of Nomad's docker driver, and the reasons for those that are unsupported.
 
-use crate::schema::{ConfigError, ConfigReader, Key, Presence, ValueKind, key};
+use crate::schema::{ConfigError, ConfigKey, ConfigReader, Presence, ValueKind, optional_key};
 
 /// `auth`.
-pub const AUTH: [Key; 5] = [
-    key("username", ValueKind::Str),
-    key("password", ValueKind::Str),
-    key("email", ValueKind::Str),
-    key("server_address", ValueKind::Str),
-    key("tls_verify", ValueKind::Bool),
+pub const AUTH: [ConfigKey; 5] = [
+    optional_key("username", ValueKind::Str),
+    optional_key("password", ValueKind::Str),
+    optional_key("email", ValueKind::Str),
+    optional_key("server_address", ValueKind::Str),
+    optional_key("tls_verify", ValueKind::Bool),
 ];
 /// `devices`.
-pub const DEVICES: [Key; 3] = [
-    Key { name: "host_path", kind: ValueKind::Str, presence: Presence::Required },
-    key("container_path", ValueKind::Str),
-    key("cgroup_permissions", ValueKind::Str),
+pub const DEVICES: [ConfigKey; 3] = [
+    ConfigKey { name: "host_path", kind: ValueKind::Str, presence: Presence::Required },
+    optional_key("container_path", ValueKind::Str),
+    optional_key("cgroup_permissions", ValueKind::Str),
 ];
 /// `logging`.
-pub const LOGGING: [Key; 4] = [
-    key("type", ValueKind::Str),
-    key("driver", ValueKind::Str),
-    key("config", ValueKind::Map),
-    key("options", ValueKind::Map),
+pub const LOGGING: [ConfigKey; 4] = [
+    optional_key("type", ValueKind::Str),
+    optional_key("driver", ValueKind::Str),
+    optional_key("config", ValueKind::Map),
+    optional_key("options", ValueKind::Map),
 ];
 /// `mount` and `mounts`.
-pub const MOUNT: [Key; 7] = [
-    key("type", ValueKind::Str),
-    Key { name: "target", kind: ValueKind::Str, presence: Presence::Required },
-    key("source", ValueKind::Str),
-    key("readonly", ValueKind::Bool),
-    key("bind_options", ValueKind::Blocks(&BIND)),
-    key("tmpfs_options", ValueKind::Blocks(&TMPFS)),
-    key("volume_options", ValueKind::Blocks(&VOLUME)),
+pub const MOUNT: [ConfigKey; 7] = [
+    optional_key("type", ValueKind::Str),
+    ConfigKey { name: "target", kind: ValueKind::Str, presence: Presence::Required },
+    optional_key("source", ValueKind::Str),
+    optional_key("readonly", ValueKind::Bool),
+    optional_key("bind_options", ValueKind::Blocks(&BIND)),
+    optional_key("tmpfs_options", ValueKind::Blocks(&TMPFS)),
+    optional_key("volume_options", ValueKind::Blocks(&VOLUME)),
 ];
 /// `bind_options`.
-pub const BIND: [Key; 1] = [key("propagation", ValueKind::Str)];
+pub const BIND: [ConfigKey; 1] = [optional_key("propagation", ValueKind::Str)];
 /// `tmpfs_options`.
-pub const TMPFS: [Key; 2] = [key("size", ValueKind::Number), key("mode", ValueKind::Number)];
+pub const TMPFS: [ConfigKey; 2] = [optional_key("size", ValueKind::Number), optional_key("mode", ValueKind::Number)];
 /// `volume_options`.
-pub const VOLUME: [Key; 3] = [
-    key("no_copy", ValueKind::Bool),
-    key("labels", ValueKind::Map),
-    key("driver_config", ValueKind::Blocks(&VOLUME_DRIVER)),
+pub const VOLUME: [ConfigKey; 3] = [
+    optional_key("no_copy", ValueKind::Bool),
+    optional_key("labels", ValueKind::Map),
+    optional_key("driver_config", ValueKind::Blocks(&VOLUME_DRIVER)),
 ];
 /// `driver_config`.
-pub const VOLUME_DRIVER: [Key; 2] = [key("name", ValueKind::Str), key("options", ValueKind::Map)];
+pub const VOLUME_DRIVER: [ConfigKey; 2] =
+    [optional_key("name", ValueKind::Str), optional_key("options", ValueKind::Map)];
 /// `healthchecks`.
-pub const HEALTHCHECKS: [Key; 1] = [key("disable", ValueKind::Bool)];
+pub const HEALTHCHECKS: [ConfigKey; 1] = [optional_key("disable", ValueKind::Bool)];
 
 /// All keys.
-pub const KEYS: [Key; 74] = [
-    Key { name: "image", kind: ValueKind::Str, presence: Presence::Required },
-    key("advertise_ipv6_address", ValueKind::Bool),
-    key("args", ValueKind::TextList),
-    key("auth", ValueKind::Blocks(&AUTH)),
-    key("auth_soft_fail", ValueKind::Bool),
-    key("cap_add", ValueKind::TextList),
-    key("cap_drop", ValueKind::TextList),
-    key("cgroupns", ValueKind::Str),
-    key("command", ValueKind::Str),
-    key("container_exists_attempts", ValueKind::Number),
-    key("cpu_cfs_period", ValueKind::Number),
-    key("cpu_hard_limit", ValueKind::Bool),
-    key("cpuset_cpus", ValueKind::Str),
-    key("devices", ValueKind::BlocksOrTextList(&DEVICES)),
-    key("dns_options", ValueKind::TextList),
-    key("dns_search_domains", ValueKind::TextList),
-    key("dns_servers", ValueKind::TextList),
-    key("entrypoint", ValueKind::TextList),
-    key("extra_hosts", ValueKind::TextList),
-    key("force_pull", ValueKind::Bool),
-    key("group_add", ValueKind::TextList),
-    key("healthchecks", ValueKind::Blocks(&HEALTHCHECKS)),
-    key("hostname", ValueKind::Str),
-    key("image_pull_timeout", ValueKind::Duration),
-    key("init", ValueKind::Bool),
-    key("interactive", ValueKind::Bool),
-    key("ipc_mode", ValueKind::Str),
-    key("ipv4_address", ValueKind::Str),
-    key("ipv6_address", ValueKind::Str),
-    key("isolation", ValueKind::Str),
-    key("labels", ValueKind::Map),
-    key("load", ValueKind::Str),
-    key("logging", ValueKind::Blocks(&LOGGING)),
-    key("mac_address", ValueKind::Str),
-    key("memory_hard_limit", ValueKind::Number),
-    key("mount", ValueKind::Blocks(&MOUNT)),
-    key("mounts", ValueKind::Blocks(&MOUNT)),
-    key("network_aliases", ValueKind::TextList),
-    key("network_mode", ValueKind::Str),
-    key("oom_score_adj", ValueKind::Number),
-    key("pid_mode", ValueKind::Str),
-    key("pids_limit", ValueKind::Number),
-    key("port_map", ValueKind::Map),
-    key("ports", ValueKind::TextList),
-    key("privileged", ValueKind::Bool),
-    key("readonly_rootfs", ValueKind::Bool),
-    key("runtime", ValueKind::Str),
-    key("security_opt", ValueKind::TextList),
-    key("shm_size", ValueKind::Size),
-    key("storage_opt", ValueKind::Map),
-    key("sysctl", ValueKind::Map),
-    key("tty", ValueKind::Bool),
-    key("ulimit", ValueKind::Map),
-    key("userns_mode", ValueKind::Str),
-    key("uts_mode", ValueKind::Str),
-    key("volume_driver", ValueKind::Str),
-    key("volumes", ValueKind::TextList),
-    key("work_dir", ValueKind::Str),
+pub const KEYS: [ConfigKey; 74] = [
+    ConfigKey { name: "image", kind: ValueKind::Str, presence: Presence::Required },
+    optional_key("advertise_ipv6_address", ValueKind::Bool),
+    optional_key("args", ValueKind::StringList),
+    optional_key("auth", ValueKind::Blocks(&AUTH)),
+    optional_key("auth_soft_fail", ValueKind::Bool),
+    optional_key("cap_add", ValueKind::StringList),
+    optional_key("cap_drop", ValueKind::StringList),
+    optional_key("cgroupns", ValueKind::Str),
+    optional_key("command", ValueKind::Str),
+    optional_key("container_exists_attempts", ValueKind::Number),
+    optional_key("cpu_cfs_period", ValueKind::Number),
+    optional_key("cpu_hard_limit", ValueKind::Bool),
+    optional_key("cpuset_cpus", ValueKind::Str),
+    optional_key("devices", ValueKind::BlocksOrStringList(&DEVICES)),
+    optional_key("dns_options", ValueKind::StringList),
+    optional_key("dns_search_domains", ValueKind::StringList),
+    optional_key("dns_servers", ValueKind::StringList),
+    optional_key("entrypoint", ValueKind::StringList),
+    optional_key("extra_hosts", ValueKind::StringList),
+    optional_key("force_pull", ValueKind::Bool),
+    optional_key("group_add", ValueKind::StringList),
+    optional_key("healthchecks", ValueKind::Blocks(&HEALTHCHECKS)),
+    optional_key("hostname", ValueKind::Str),
+    optional_key("image_pull_timeout", ValueKind::Duration),
+    optional_key("init", ValueKind::Bool),
+    optional_key("interactive", ValueKind::Bool),
+    optional_key("ipc_mode", ValueKind::Str),
+    optional_key("ipv4_address", ValueKind::Str),
+    optional_key("ipv6_address", ValueKind::Str),
+    optional_key("isolation", ValueKind::Str),
+    optional_key("labels", ValueKind::Map),
+    optional_key("load", ValueKind::Str),
+    optional_key("logging", ValueKind::Blocks(&LOGGING)),
+    optional_key("mac_address", ValueKind::Str),
+    optional_key("memory_hard_limit", ValueKind::Number),
+    optional_key("mount", ValueKind::Blocks(&MOUNT)),
+    optional_key("mounts", ValueKind::Blocks(&MOUNT)),
+    optional_key("network_aliases", ValueKind::StringList),
+    optional_key("network_mode", ValueKind::Str),
+    optional_key("oom_score_adj", ValueKind::Number),
+    optional_key("pid_mode", ValueKind::Str),
+    optional_key("pids_limit", ValueKind::Number),
+    optional_key("port_map", ValueKind::Map),
+    optional_key("ports", ValueKind::StringList),
+    optional_key("privileged", ValueKind::Bool),
+    optional_key("readonly_rootfs", ValueKind::Bool),
+    optional_key("runtime", ValueKind::Str),
+    optional_key("security_opt", ValueKind::StringList),
+    optional_key("shm_size", ValueKind::Size),
+    optional_key("storage_opt", ValueKind::Map),
+    optional_key("sysctl", ValueKind::Map),
+    optional_key("tty", ValueKind::Bool),
+    optional_key("ulimit", ValueKind::Map),
+    optional_key("userns_mode", ValueKind::Str),
+    optional_key("uts_mode", ValueKind::Str),
+    optional_key("volume_driver", ValueKind::Str),
+    optional_key("volumes", ValueKind::StringList),
+    optional_key("work_dir", ValueKind::Str),
     // Keys of podman's driver.
-    key("apparmor_profile", ValueKind::Str),
-    key("arch", ValueKind::Str),
-    key("init_path", ValueKind::Str),
-    key("memory_reservation", ValueKind::Size),
-    key("memory_swap", ValueKind::Size),
-    key("memory_swappiness", ValueKind::Number),
-    key("os", ValueKind::Str),
-    key("selinux_opts", ValueKind::TextList),
-    key("socket", ValueKind::Str),
-    key("static_ips", ValueKind::TextList),
-    key("static_macs", ValueKind::TextList),
-    key("userns", ValueKind::Str),
-    key("variant", ValueKind::Str),
-    key("image_pull_policy", ValueKind::Str),
-    key("tmpfs", ValueKind::TextList),
-    key("working_dir", ValueKind::Str),
+    optional_key("apparmor_profile", ValueKind::Str),
+    optional_key("arch", ValueKind::Str),
+    optional_key("init_path", ValueKind::Str),
+    optional_key("memory_reservation", ValueKind::Size),
+    optional_key("memory_swap", ValueKind::Size),
+    optional_key("memory_swappiness", ValueKind::Number),
+    optional_key("os", ValueKind::Str),
+    optional_key("selinux_opts", ValueKind::StringList),
+    optional_key("socket", ValueKind::Str),
+    optional_key("static_ips", ValueKind::StringList),
+    optional_key("static_macs", ValueKind::StringList),
+    optional_key("userns", ValueKind::Str),
+    optional_key("variant", ValueKind::Str),
+    optional_key("image_pull_policy", ValueKind::Str),
+    optional_key("tmpfs", ValueKind::StringList),
+    optional_key("working_dir", ValueKind::Str),
 ];
 
 /// The unsupported string keys, each with an alternative.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::image::ImageSource;
-use super::names::NameResolution;
+use super::name_resolution::NameResolution;
 use super::{keys, mounts, podman};
 use crate::isolation::IsolationMode;
 use crate::schema::{ConfigError, ConfigReader};
@@ -45,7 +45,7 @@ pub fn check(config: &ConfigReader<'_>) -> Result<(), ConfigError> {
     // The network is not known yet, so assume one that has a gateway.
     NameResolution::read(config, Some(Ipv4Addr::LOCALHOST.into()))?;
     cpu_period(config)?;
-    cores(config)?;
+    cpuset_cpus(config)?;
     oom_score_adj(config)?;
     for key in ["shm_size", "memory_reservation", "memory_hard_limit"] {
         positive_size(config, key)?;
@@ -197,7 +197,7 @@ pub fn cpu_period(config: &ConfigReader<'_>) -> Result<Option<u64>, ConfigError>
 }
 
 /// `cpuset_cpus`.
-pub fn cores(config: &ConfigReader<'_>) -> Result<Option<String>, ConfigError> {
+pub fn cpuset_cpus(config: &ConfigReader<'_>) -> Result<Option<String>, ConfigError> {
     let cores = config.string("cpuset_cpus");
     let is_range = |part: &str| {
         let mut bounds = part.splitn(2, '-').map(|end| end.parse::<u16>().ok());
@@ -224,7 +224,7 @@ pub fn oom_score_adj(config: &ConfigReader<'_>) -> Result<Option<i64>, ConfigErr
 }
 
 /// The AppArmor profile that the task names, which may be `unconfined`.
-pub fn apparmor(config: &ConfigReader<'_>) -> Option<String> {
+pub fn apparmor_profile(config: &ConfigReader<'_>) -> Option<String> {
     let profile_name = |option: &String| Some(option.strip_prefix("apparmor")?.strip_prefix(['=', ':'])?.to_owned());
     let option = config.strings("security_opt").iter().rev().find_map(profile_name);
     option.or_else(|| Some(config.string("apparmor_profile")).filter(|name| !name.is_empty()))

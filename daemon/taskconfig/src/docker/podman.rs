@@ -92,7 +92,7 @@ mod tests {
     fn parses_podman_syntax() {
         let config = json!({"image": "x", "shm_size": "64m", "userns": "keep-id:uid=1000,gid=100",
             "devices": ["/dev/fuse", "/dev/net/tun:/dev/tun:rw", "/dev/kvm:rwm", {"host_path": "/dev/dri"}]});
-        let config = ConfigReader::interpolated("podman", &keys::KEYS, &config).unwrap();
+        let config = ConfigReader::from_interpolated("podman", &keys::KEYS, &config).unwrap();
         assert_eq!(options::positive_size(&config, "shm_size"), Ok(Some(64 << 20)));
         assert_eq!(keep_id_user(&config), Ok(Some("1000:100".to_owned())));
         let container_paths: Vec<_> =

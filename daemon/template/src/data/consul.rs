@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use nomadd_model::{CatalogNode, CheckState, DataKey, ServiceInstance, SharedStr};
+use nomadd_model::{CatalogNode, CheckState, ServiceInstance, SharedStr, SubscriptionKey};
 
-use super::{service_names, sorted_tags, split_at_first, tag_and_name};
+use super::{service_list_value, sorted_tags, split_at_first, tag_and_name};
 use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::{MapKind, Value};
@@ -32,7 +32,7 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (tag, name) = tag_and_name(service)?;
 
     let dependency_name = format!("health.service({query}|{})", Vec::from_iter(states.iter().copied()).join(","));
-    let key = DataKey::ConsulService { name: subscription_name(call, &name.to_ascii_lowercase(), datacenter) };
+    let key = SubscriptionKey::ConsulService { name: subscription_name(call, &name.to_ascii_lowercase(), datacenter) };
     let Some(value) = call.render_pass.read(key, &dependency_name) else { return Ok(Value::list::<Value>([])) };
     let nodes: HashMap<_, _> = value.nodes.iter().map(|node| (node.id, node)).collect();
     let mut found: Vec<_> = value
@@ -53,13 +53,14 @@ pub(super) fn services(call: &Call<'_>) -> CallResult {
     let (query, datacenter) = split_at_first(call.str_or(0, "")?, '@');
     check_parameters(split_at_first(query, '?').1)?;
     check_local_datacenter(call, datacenter)?;
-    Ok(service_names(call.render_pass.read(DataKey::ConsulServices, "catalog.services")))
+    Ok(service_list_value(call.render_pass.read(SubscriptionKey::ConsulServices, "catalog.services")))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> CallResult {
     let datacenter = split_at_first(split_at_first(call.str_or(0, "")?, '~').0, '@').1;
     check_local_datacenter(call, datacenter)?;
-    let all_nodes = call.render_pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
+    let all_nodes =
+        call.render_pass.read(SubscriptionKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
     let mut nodes: Vec<_> = all_nodes.filter(|node| matches_datacenter(call, datacenter, node)).collect();
     nodes.sort_by_key(|node| (&node.name, &node.address));
     Ok(Value::list(nodes.into_iter().map(node_record)))
@@ -75,7 +76,7 @@ pub(super) fn node(call: &Call<'_>) -> CallResult {
         fail!("there is no local node outside of a task: give the name of a node");
     }
     let value = call.render_pass.read(
-        DataKey::Node { name: subscription_name(call, name, datacenter) },
+        SubscriptionKey::Node { name: subscription_name(call, name, datacenter) },
         &format!("catalog.node({requested_name})"),
     );
     let mut instances: Vec<_> = value.iter().flat_map(|value| &value.instances).collect();
@@ -97,7 +98,8 @@ pub(super) fn node(call: &Call<'_>) -> CallResult {
 }
 
 pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
-    let nodes = call.render_pass.read(DataKey::Nodes, "catalog.datacenters").into_iter().flat_map(|value| &value.nodes);
+    let nodes =
+        call.render_pass.read(SubscriptionKey::Nodes, "catalog.datacenters").into_iter().flat_map(|value| &value.nodes);
     Ok(Value::list(nodes.map(|node| node.datacenter.as_str()).collect::<BTreeSet<_>>()))
 }
 

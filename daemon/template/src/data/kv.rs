@@ -1,7 +1,7 @@
 //! The template functions `key`, `keyExists`, `keyOrDefault`, `ls`, `safeLs`, `tree` and `safeTree`, which read the
 //! Consul-compatible key-value store.
 
-use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, SharedStr};
+use nomadd_model::{KvEntry, MAX_KV_KEY_BYTES, SharedStr, SubscriptionKey};
 
 use super::consul::{check_parameters, subscription_name};
 use super::{WhenEmpty, split_at_first};
@@ -35,7 +35,7 @@ fn read_entry<'a>(call: &Call<'a>, dependency_kind: &str) -> CallResult<(Option<
     }
     let dependency_name = format!("kv.{dependency_kind}({key})");
     Ok((
-        call.render_pass.read(DataKey::Kv { key }, &dependency_name).and_then(|value| value.entries.first()),
+        call.render_pass.read(SubscriptionKey::Kv { key }, &dependency_name).and_then(|value| value.entries.first()),
         dependency_name,
     ))
 }
@@ -67,7 +67,7 @@ pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> Call
     let dependency_name = format!("kv.list({prefix})");
     let entries = call
         .render_pass
-        .read(DataKey::KvTree { prefix }, &dependency_name)
+        .read(SubscriptionKey::KvTree { prefix }, &dependency_name)
         .into_iter()
         .flat_map(|value| &value.entries);
     let pair = |entry: &KvEntry| {

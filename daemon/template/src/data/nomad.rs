@@ -1,10 +1,10 @@
 //! The template functions `nomadService` and `nomadServices`: the services with `provider = "nomad"` in the job's
 //! namespace, whatever their health.
 
-use nomadd_model::{DataKey, ServiceInstance, SharedStr};
+use nomadd_model::{ServiceInstance, SharedStr, SubscriptionKey};
 use sha2::{Digest as _, Sha256};
 
-use super::{check_region, service_names, sorted_tags, split_at_first, tag_and_name};
+use super::{check_region, service_list_value, sorted_tags, split_at_first, tag_and_name};
 use crate::error::{CallResult, fail};
 use crate::functions::Call;
 use crate::value::Value;
@@ -20,8 +20,10 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (service, region) = split_at_first(query, '@');
     check_region(call, region)?;
     let (tag, name) = tag_and_name(service)?;
-    let key =
-        DataKey::NomadService { namespace: call.render_pass.request.namespace.as_str().into(), name: name.into() };
+    let key = SubscriptionKey::NomadService {
+        namespace: call.render_pass.request.namespace.as_str().into(),
+        name: name.into(),
+    };
     let value = call.render_pass.read(key, &format!("nomad.service({query})"));
     let mut instances: Vec<&ServiceInstance> = value.iter().flat_map(|value| &value.instances).map(|i| &**i).collect();
     instances.sort_by_key(|instance| &instance.id);
@@ -35,8 +37,8 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
 
 pub(super) fn services(call: &Call<'_>) -> CallResult {
     check_region(call, call.str_or(0, "")?.trim_start_matches('@'))?;
-    let key = DataKey::NomadServices { namespace: call.render_pass.request.namespace.as_str().into() };
-    Ok(service_names(call.render_pass.read(key, "nomad.services")))
+    let key = SubscriptionKey::NomadServices { namespace: call.render_pass.request.namespace.as_str().into() };
+    Ok(service_list_value(call.render_pass.read(key, "nomad.services")))
 }
 
 fn service_record(instance: &ServiceInstance) -> Value {

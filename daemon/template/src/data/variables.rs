@@ -1,7 +1,7 @@
 //! The template functions that read Nomad variables: `nomadVar`, `nomadVarExists`, `nomadVarList` and
 //! `nomadVarListSafe`.
 
-use nomadd_model::{DataKey, SharedStr, VariableMetadata};
+use nomadd_model::{SharedStr, SubscriptionKey, VariableMetadata};
 
 use super::{WhenEmpty, check_region, split_at_first};
 use crate::error::{CallResult, fail};
@@ -9,14 +9,14 @@ use crate::functions::{Call, time_record};
 use crate::value::{MapKind, Value};
 
 /// A parsed `path[@namespace[.region]]`.
-struct Query {
+struct VariableQuery {
     path: SharedStr,
     namespace: SharedStr,
     /// `path@namespace.region` with the defaults filled in, as Nomad shows it.
     qualified_path: String,
 }
 
-fn parse_query(call: &Call<'_>) -> CallResult<Query> {
+fn parse_query(call: &Call<'_>) -> CallResult<VariableQuery> {
     let (path, namespace_and_region) = split_at_first(call.str_or(0, "")?.trim(), '@');
     let (namespace, region) = split_at_first(namespace_and_region, '.');
     check_region(call, region)?;
@@ -26,15 +26,15 @@ fn parse_query(call: &Call<'_>) -> CallResult<Query> {
     }
     let namespace = if namespace.is_empty() { &call.render_pass.request.namespace } else { namespace };
     let qualified_path = format!("{path}@{namespace}.{}", call.render_pass.request.region);
-    Ok(Query { path: path.into(), namespace: namespace.into(), qualified_path })
+    Ok(VariableQuery { path: path.into(), namespace: namespace.into(), qualified_path })
 }
 
-fn variable_key(call: &Call<'_>) -> CallResult<(DataKey, String)> {
-    let Query { path, namespace, qualified_path } = parse_query(call)?;
+fn variable_key(call: &Call<'_>) -> CallResult<(SubscriptionKey, String)> {
+    let VariableQuery { path, namespace, qualified_path } = parse_query(call)?;
     if path.is_empty() {
         fail!("the path of the variable is empty");
     }
-    Ok((DataKey::Variable { namespace, path }, qualified_path))
+    Ok((SubscriptionKey::Variable { namespace, path }, qualified_path))
 }
 
 pub(super) fn items(call: &Call<'_>) -> CallResult {
@@ -45,7 +45,7 @@ pub(super) fn items(call: &Call<'_>) -> CallResult {
         return Ok(Value::empty_map(MapKind::VariableItems(Value::Nil)));
     };
     let mut fields = metadata_fields(&variable.metadata());
-    fields.push(("Metadata", metadata(&variable.metadata())));
+    fields.push(("Metadata", metadata_value(&variable.metadata())));
     fields.push(("Items", Value::map(MapKind::Strings, variable.items.iter())));
     let parent = Value::record("NomadVariable", fields);
     let items = variable.items.iter().map(|(key, value)| (key, Value::variable_item(key, value, &parent)));
@@ -62,19 +62,19 @@ pub(super) fn exists(call: &Call<'_>) -> CallResult {
 }
 
 pub(super) fn list(call: &Call<'_>, when_empty: WhenEmpty) -> CallResult {
-    let Query { path, namespace, qualified_path } = parse_query(call)?;
+    let VariableQuery { path, namespace, qualified_path } = parse_query(call)?;
     let dependency_name = format!("nomad.var.list({qualified_path})");
-    let value = call.render_pass.read(DataKey::Variables { namespace, prefix: path }, &dependency_name);
+    let value = call.render_pass.read(SubscriptionKey::Variables { namespace, prefix: path }, &dependency_name);
     let mut variables: Vec<_> = value.iter().flat_map(|value| &value.variables).collect();
     if variables.is_empty() && when_empty == WhenEmpty::Wait {
         call.render_pass.mark_missing(&dependency_name);
     }
     variables.sort_by_key(|variable| (&variable.namespace, &variable.path));
-    Ok(Value::list(variables.into_iter().map(metadata)))
+    Ok(Value::list(variables.into_iter().map(metadata_value)))
 }
 
-fn metadata(variable: &VariableMetadata) -> Value {
-    Value::stringer("NomadVarMeta", &variable.path, metadata_fields(variable))
+fn metadata_value(variable: &VariableMetadata) -> Value {
+    Value::stringer_record("NomadVarMeta", &variable.path, metadata_fields(variable))
 }
 
 fn metadata_fields(variable: &VariableMetadata) -> Vec<(&'static str, Value)> {

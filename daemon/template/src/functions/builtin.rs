@@ -88,7 +88,7 @@ pub(super) fn slice(call: &Call<'_>) -> CallResult {
     }
 }
 
-fn incompatible(left: &Value, right: &Value) -> CallError {
+fn incompatible_types_error(left: &Value, right: &Value) -> CallError {
     CallError(format!("incompatible types for comparison: {} and {}", left.type_name(), right.type_name()))
 }
 
@@ -105,7 +105,7 @@ fn order(left: &Value, right: &Value) -> CallResult<Option<Ordering>> {
         (Value::Int(left), Value::Int(right), _) => Ok(left.partial_cmp(right)),
         (Value::Float(left), Value::Float(right), _) => Ok(left.partial_cmp(right)),
         (_, _, Some((left, right))) => Ok(left.partial_cmp(right)),
-        _ => Err(incompatible(left, right)),
+        _ => Err(incompatible_types_error(left, right)),
     }
 }
 

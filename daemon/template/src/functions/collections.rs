@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::{Call, Function, fixed_arity, insert_checked};
+use super::{Call, Function, fixed_arity, insert_unless_cyclic};
 use crate::error::{CallError, CallResult, fail};
 use crate::value::{Map, MapKind, Value};
 
@@ -57,7 +57,7 @@ fn merge(target: &Rc<Map>, source: &Map, conflict: MergeConflict) -> CallResult<
     entries.into_iter().try_for_each(|(key, value)| match (target.get(&key), &value) {
         (Some(Value::Map(inner)), Value::Map(source)) => merge(&inner, source, conflict),
         (Some(existing), _) if existing.is_truthy() && conflict == MergeConflict::Keep => Ok(()),
-        _ => insert_checked(target, &key, &value),
+        _ => insert_unless_cyclic(target, &key, &value),
     })
 }
 

@@ -60,7 +60,7 @@ pub(super) fn parse_json(call: &Call<'_>) -> CallResult {
             serde_json::Value::Object(map) => Value::map(MapKind::Any, map.iter().map(|(k, v)| (k, convert(v)))),
         }
     }
-    Ok(convert(&serde_json::from_str(&nomadd_text::normalize(call.str(0)?)).map_err(CallError::new)?))
+    Ok(convert(&serde_json::from_str(&nomadd_text::normalize_bom_and_newlines(call.str(0)?)).map_err(CallError::new)?))
 }
 
 fn parse_yaml(call: &Call<'_>) -> CallResult {
@@ -80,7 +80,8 @@ fn parse_yaml(call: &Call<'_>) -> CallResult {
             Yaml::Tagged(tagged) => convert(&tagged.value),
         }
     }
-    let mut document: Yaml = serde_norway::from_str(&nomadd_text::normalize(call.str(0)?)).map_err(CallError::new)?;
+    let mut document: Yaml =
+        serde_norway::from_str(&nomadd_text::normalize_bom_and_newlines(call.str(0)?)).map_err(CallError::new)?;
     document.apply_merge().map_err(CallError::new)?;
     Ok(convert(&document))
 }

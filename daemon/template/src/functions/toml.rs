@@ -14,7 +14,7 @@ pub(super) fn encode_document(map: &Map) -> CallResult<String> {
 fn as_table(value: &Value) -> Option<Entries> {
     match value {
         Value::Map(map) => Some(map.entries().clone().into_iter().collect()),
-        Value::Record(record) if record.text.is_none() => {
+        Value::Record(record) if record.display_text.is_none() => {
             Some(record.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect())
         }
         _ => None,

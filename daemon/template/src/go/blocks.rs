@@ -18,7 +18,7 @@ struct OpenBlock<'a> {
     has_else: bool,
 }
 
-pub(super) fn check(text: &str, left_delim: &str, right_delim: &str) -> Result<(), TemplateError> {
+pub(super) fn check_balanced(text: &str, left_delim: &str, right_delim: &str) -> Result<(), TemplateError> {
     let error = |offset, message: String| Err(TemplateError::at_offset(ErrorKind::Syntax, text, offset, message));
     let mut open_blocks: Vec<OpenBlock<'_>> = Vec::new();
     let mut branches = 0;

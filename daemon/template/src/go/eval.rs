@@ -226,7 +226,7 @@ impl<'a> Evaluator<'a> {
             let arguments = if index + 1 == path.len() { arguments.as_slice() } else { &[] };
             let result = match receiver {
                 Value::Scratch => fields::scratch_method(&mut self.scratch, name, self.render_pass, arguments),
-                _ => fields::select(&receiver, name, self.render_pass, arguments),
+                _ => fields::resolve_field(&receiver, name, self.render_pass, arguments),
             };
             result.map_err(|CallError(message)| self.error(expr.pos(), message))
         })
@@ -253,7 +253,7 @@ impl<'a> Evaluator<'a> {
             return piped.or(last).ok_or_else(|| call_error(self, CallError::new("want at least 1 argument, got 0")));
         }
         let arguments = self.eval_arguments(arguments, piped, dot)?;
-        self.render_pass.check_enabled(name).map_err(|error| call_error(self, error))?;
+        self.render_pass.check_function_enabled(name).map_err(|error| call_error(self, error))?;
         let Some(function) = functions::find(name) else { return self.execute_template(pos, &arguments) };
         let value = function.call(self.render_pass, &arguments).map_err(|error| call_error(self, error))?;
         // The output limit is not enough: a string in a variable can keep doubling without ever being written.

@@ -7,7 +7,7 @@ use crate::functions::{self, Call};
 use crate::pass::RenderPass;
 use crate::value::{Map, MapKind, Value};
 
-pub(super) fn select(receiver: &Value, name: &str, render_pass: &RenderPass, arguments: &[Value]) -> CallResult {
+pub(super) fn resolve_field(receiver: &Value, name: &str, render_pass: &RenderPass, arguments: &[Value]) -> CallResult {
     if let Some(result) = functions::call_method(receiver, name, &Call { render_pass, arguments }) {
         return result;
     }
@@ -16,7 +16,7 @@ pub(super) fn select(receiver: &Value, name: &str, render_pass: &RenderPass, arg
     }
     let error_on_missing_key = render_pass.request.error_on_missing_key;
     match receiver {
-        Value::Record(record) => match (record.get(name), &record.text) {
+        Value::Record(record) => match (record.get(name), &record.display_text) {
             (Some(value), _) => Ok(value.clone()),
             (None, Some(text)) if name == "String" => Ok(Value::Str(text.clone())),
             (None, _) => {
@@ -85,7 +85,7 @@ pub(super) fn scratch_method(
                 fail!("scratch.{name}: the value of {key:?} is not a map");
             };
             if name == "MapSet" || map.get(call.str(1)?).is_none() {
-                functions::insert_checked(map, call.str(1)?, call.value(2))?;
+                functions::insert_unless_cyclic(map, call.str(1)?, call.value(2))?;
             }
         }
     }

@@ -114,7 +114,7 @@ fn call(
         _ => go_name,
     };
     let function = functions::find(go_name).ok_or_else(|| call_error("no such function".to_owned()))?;
-    let result = render_pass.check_enabled(go_name).and_then(|()| function.call(render_pass, &arguments));
+    let result = render_pass.check_function_enabled(go_name).and_then(|()| function.call(render_pass, &arguments));
     result.map(|value| to_tera(&value)).map_err(|error| call_error(error.0))
 }
 

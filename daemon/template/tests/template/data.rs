@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    CatalogNode, CheckState, DataKey, DataValue, InstanceCheck, NodeId, Redacted, ServiceInstance, Variable,
+    CatalogNode, CheckState, InstanceCheck, NodeId, Redacted, ServiceInstance, SubscriptionKey, SubscriptionValue,
+    Variable,
 };
 use nomadd_template::Engine::{Go, Tera};
 use nomadd_template::Inputs;
@@ -35,14 +36,14 @@ fn cluster_inputs() -> Inputs {
         instance(0, 82, "a", CheckState::Warning),
         instance(2, 83, "a", CheckState::Passing),
     ];
-    let web = Arc::new(DataValue { instances, nodes, ..DataValue::default() });
+    let web = Arc::new(SubscriptionValue { instances, nodes, ..SubscriptionValue::default() });
     let items = [("user", "admin"), ("password", "hunter2\n\"x\"")].map(|(k, v)| (k.to_owned(), v.to_owned()));
     let variable = Some(Variable { path: "app".into(), items: Redacted(items.into()), ..Variable::default() });
-    let variable_key = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
+    let variable_key = |path: &str| SubscriptionKey::Variable { namespace: "default".into(), path: path.into() };
     let data = [
-        (DataKey::ConsulService { name: "web".into() }, Arc::clone(&web)),
-        (DataKey::NomadService { namespace: "default".into(), name: "web".into() }, web),
-        (variable_key("app"), Arc::new(DataValue { variable, ..DataValue::default() })),
+        (SubscriptionKey::ConsulService { name: "web".into() }, Arc::clone(&web)),
+        (SubscriptionKey::NomadService { namespace: "default".into(), name: "web".into() }, web),
+        (variable_key("app"), Arc::new(SubscriptionValue { variable, ..SubscriptionValue::default() })),
         (variable_key("absent"), Arc::default()),
     ];
     Inputs { data: data.into(), ..Inputs::default() }
@@ -92,7 +93,7 @@ fn rendering_with_missing_data_has_no_output_and_lists_missing_dependencies() {
     ] {
         let rendered = render(engine, text, &cluster_inputs());
         assert_eq!(rendered.output, Ok(None));
-        assert_eq!(rendered.data_keys.len(), 3);
+        assert_eq!(rendered.subscription_keys.len(), 3);
         let expected = ["health.service(db|passing)", "nomad.service(x)", "nomad.var.block(absent@default.global)"];
         assert_eq!(Vec::from_iter(rendered.missing), expected);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Bytes, DataKey, DataValue, KvEntry, Redacted};
+use nomadd_model::{Bytes, KvEntry, Redacted, SubscriptionKey, SubscriptionValue};
 use nomadd_template::Engine::{Go, Tera};
 use nomadd_template::{Inputs, Request, SecretOperation, SecretQuery};
 
@@ -15,17 +15,17 @@ fn inputs() -> Inputs {
             value: Redacted(Bytes(value.as_bytes().to_vec())),
             ..KvEntry::default()
         };
-        Arc::new(DataValue { entries: pairs.iter().map(entry).collect(), ..DataValue::default() })
+        Arc::new(SubscriptionValue { entries: pairs.iter().map(entry).collect(), ..SubscriptionValue::default() })
     };
     let data = [
-        (DataKey::Kv { key: "app/a".into() }, value(&[("app/a", "1")])),
-        (DataKey::Kv { key: "empty".into() }, value(&[("empty", "")])),
-        (DataKey::Kv { key: "absent".into() }, value(&[])),
+        (SubscriptionKey::Kv { key: "app/a".into() }, value(&[("app/a", "1")])),
+        (SubscriptionKey::Kv { key: "empty".into() }, value(&[("empty", "")])),
+        (SubscriptionKey::Kv { key: "absent".into() }, value(&[])),
         (
-            DataKey::KvTree { prefix: "app".into() },
+            SubscriptionKey::KvTree { prefix: "app".into() },
             value(&[("app/", ""), ("app/a", "1"), ("app/b/", ""), ("app/b/c", "2")]),
         ),
-        (DataKey::KvTree { prefix: "absent".into() }, value(&[])),
+        (SubscriptionKey::KvTree { prefix: "absent".into() }, value(&[])),
     ];
     let query = |operation, path: &str, data: &[(&str, &str)]| SecretQuery {
         operation,

@@ -19,7 +19,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
-use crate::csi::wire::Map;
+use crate::csi::wire::StringMap;
 
 /// The timeout of one attempt at a volume operation.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -85,11 +85,16 @@ impl CsiClient {
         Resp: prost::Message + Default + 'static,
     {
         let response = self.call_once(path, super::wire::Empty {}, QUERY_TIMEOUT.min(self.timeout)).await;
-        response.map_err(|status| call_error(path, &status, &Map::new()))
+        response.map_err(|status| call_error(path, &status, &StringMap::new()))
     }
 
     /// Runs an idempotent volume operation. The values of `secrets` are removed from an error's message.
-    pub async fn call<Req, Resp>(&self, path: &'static str, request: Req, secrets: &Map) -> Result<Resp, CallError>
+    pub async fn call<Req, Resp>(
+        &self,
+        path: &'static str,
+        request: Req,
+        secrets: &StringMap,
+    ) -> Result<Resp, CallError>
     where
         Req: prost::Message + Clone + 'static,
         Resp: prost::Message + Default + 'static,
@@ -145,13 +150,13 @@ impl CsiClient {
     }
 }
 
-fn call_error(path: &'static str, status: &Status, secrets: &Map) -> CallError {
+fn call_error(path: &'static str, status: &Status, secrets: &StringMap) -> CallError {
     let message = redact(status.message(), secrets);
     CallError { call: path.rsplit('/').next().unwrap_or(path), code: status.code(), message }
 }
 
 /// Redacts the values of `secrets` from a plugin's message and truncates it.
-pub(super) fn redact(message: &str, secrets: &Map) -> String {
+pub(super) fn redact(message: &str, secrets: &StringMap) -> String {
     // The longest first, because one secret may contain another.
     let mut values: Vec<_> = secrets.values().filter(|value| !value.is_empty()).collect();
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
@@ -193,7 +198,7 @@ mod tests {
 
     #[test]
     fn errors_contain_no_secret() {
-        let secrets = Map::from([("a".into(), "key".into()), ("b".into(), "key-two".into())]);
+        let secrets = StringMap::from([("a".into(), "key".into()), ("b".into(), "key-two".into())]);
         let error = call_error("/csi.v1.Node/NodeStageVolume", &Status::internal("rbd --id key key-two"), &secrets);
         assert_eq!(error.to_string(), "NodeStageVolume failed (Internal): rbd --id [REDACTED] [REDACTED]");
     }

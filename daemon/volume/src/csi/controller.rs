@@ -4,14 +4,14 @@
 use nomadd_model::{CSIControllerInfo, CSISnapshot, CSIVolume, VolumeOutcome, VolumeUsage};
 
 use crate::csi::client::ignore_not_found;
-use crate::csi::wire::{self, Empty, Map};
-use crate::csi::{CsiClient, PluginRole, Registry, convert};
+use crate::csi::wire::{self, Empty, StringMap};
+use crate::csi::{CsiClient, PluginRegistry, PluginRole, convert};
 use crate::error::Error;
 
 type ControllerResult = Result<VolumeOutcome, Error>;
 
 /// Checks with the provider that the volume exists and has the requested capabilities.
-pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
+pub async fn validate(plugins: &PluginRegistry, volume: &CSIVolume) -> ControllerResult {
     let (client, _) = healthy_controller(plugins, &volume.plugin_id).await?;
     let requested = convert::requested_capabilities(volume)?;
     let request = wire::ValidateRequest {
@@ -37,7 +37,7 @@ pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> ControllerResul
 }
 
 /// Creates the volume, or finds the one with its name.
-pub async fn create(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
+pub async fn create(plugins: &PluginRegistry, volume: &CSIVolume) -> ControllerResult {
     let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
     require_capability(capabilities.supports_create_delete, "creating volumes")?;
     require_capability(volume.clone_id.is_empty() || capabilities.supports_clone, "cloning volumes")?;
@@ -56,7 +56,7 @@ pub async fn create(plugins: &Registry, volume: &CSIVolume) -> ControllerResult 
 }
 
 /// Deletes the volume and its data.
-pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
+pub async fn delete(plugins: &PluginRegistry, volume: &CSIVolume) -> ControllerResult {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
     require_capability(capabilities.supports_create_delete, "deleting volumes")?;
@@ -66,7 +66,7 @@ pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> ControllerResult 
 }
 
 /// Grows the volume to its requested capacity.
-pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> ControllerResult {
+pub async fn expand(plugins: &PluginRegistry, volume: &CSIVolume) -> ControllerResult {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
     require_capability(capabilities.supports_expand, "expanding volumes")?;
@@ -83,7 +83,12 @@ pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> ControllerResult 
 }
 
 /// Attaches the volume to a node, if the plugin supports attaching.
-pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> ControllerResult {
+pub async fn attach(
+    plugins: &PluginRegistry,
+    volume: &CSIVolume,
+    node_id: String,
+    usage: &VolumeUsage,
+) -> ControllerResult {
     let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, capabilities) = healthy_controller(plugins, &volume.plugin_id).await?;
     if !capabilities.supports_attach_detach {
@@ -104,7 +109,7 @@ pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usa
 
 /// Detaches the volume from one node. Success means that the node can no longer access the volume, so a plugin that
 /// cannot detach is an error.
-pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> ControllerResult {
+pub async fn detach(plugins: &PluginRegistry, volume: &CSIVolume, node_id: String) -> ControllerResult {
     if node_id.is_empty() {
         // The plugin would detach the volume from every node.
         return Err(Error::Invalid("cannot detach a volume without the provider's ID of the node".to_owned()));
@@ -120,7 +125,7 @@ pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> 
 }
 
 /// Takes a snapshot, or finds the one with its name.
-pub async fn create_snapshot(plugins: &Registry, requested: CSISnapshot) -> ControllerResult {
+pub async fn create_snapshot(plugins: &PluginRegistry, requested: CSISnapshot) -> ControllerResult {
     let (client, capabilities) = healthy_controller(plugins, &requested.plugin_id).await?;
     require_capability(capabilities.supports_create_delete_snapshot, "snapshots")?;
     let request = wire::CreateSnapshotRequest {
@@ -136,7 +141,7 @@ pub async fn create_snapshot(plugins: &Registry, requested: CSISnapshot) -> Cont
 }
 
 /// Deletes a snapshot.
-pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> ControllerResult {
+pub async fn delete_snapshot(plugins: &PluginRegistry, snapshot: CSISnapshot) -> ControllerResult {
     let (client, capabilities) = healthy_controller(plugins, &snapshot.plugin_id).await?;
     require_capability(capabilities.supports_create_delete_snapshot, "snapshots")?;
     let request = wire::DeleteRequest { id: snapshot.id, secrets: snapshot.secrets.0.clone() };
@@ -146,9 +151,9 @@ pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Contr
 
 /// Lists one page of the provider's snapshots.
 pub async fn list_snapshots(
-    plugins: &Registry,
+    plugins: &PluginRegistry,
     plugin_id: &str,
-    secrets: &Map,
+    secrets: &StringMap,
     max_entries: i32,
     token: String,
 ) -> ControllerResult {
@@ -163,17 +168,25 @@ pub async fn list_snapshots(
 }
 
 /// Lists one page of the provider's volumes.
-pub async fn list_volumes(plugins: &Registry, plugin_id: &str, max_entries: i32, token: String) -> ControllerResult {
+pub async fn list_volumes(
+    plugins: &PluginRegistry,
+    plugin_id: &str,
+    max_entries: i32,
+    token: String,
+) -> ControllerResult {
     let (client, capabilities) = healthy_controller(plugins, plugin_id).await?;
     require_capability(capabilities.supports_list_volumes, "listing volumes")?;
     let request = wire::ListVolumesRequest { max_entries, starting_token: token };
     let wire::ListVolumesResponse { entries, next_token } =
-        client.call("/csi.v1.Controller/ListVolumes", request, &Map::new()).await?;
+        client.call("/csi.v1.Controller/ListVolumes", request, &StringMap::new()).await?;
     let volumes = entries.into_iter().map(convert::external_volume).collect();
     Ok(VolumeOutcome { volumes, next_token, ..VolumeOutcome::default() })
 }
 
-async fn healthy_controller(plugins: &Registry, plugin_id: &str) -> Result<(CsiClient, CSIControllerInfo), Error> {
+async fn healthy_controller(
+    plugins: &PluginRegistry,
+    plugin_id: &str,
+) -> Result<(CsiClient, CSIControllerInfo), Error> {
     let plugin = plugins.get(plugin_id, PluginRole::Controller).await?;
     Ok((plugin.client.clone(), plugin.info.controller_info.clone().unwrap_or_default()))
 }

@@ -7,11 +7,11 @@ use crate::csi::wire::{self, access_mode};
 use crate::error::Error;
 
 pub(super) fn capability(
-    access: &str,
-    attachment: &str,
+    access_mode_name: &str,
+    attachment_mode: &str,
     options: Option<&CSIMountOptions>,
 ) -> Result<wire::VolumeCapability, Error> {
-    let value = match access {
+    let value = match access_mode_name {
         "single-node-writer" => access_mode::SINGLE_NODE_WRITER,
         "single-node-reader-only" => access_mode::SINGLE_NODE_READER_ONLY,
         "multi-node-reader-only" => access_mode::MULTI_NODE_READER_ONLY,
@@ -19,13 +19,13 @@ pub(super) fn capability(
         "multi-node-multi-writer" => access_mode::MULTI_NODE_MULTI_WRITER,
         "single-node-single-writer" => access_mode::SINGLE_NODE_SINGLE_WRITER,
         "single-node-multi-writer" => access_mode::SINGLE_NODE_MULTI_WRITER,
-        _ => return Err(Error::Invalid(format!("unknown access mode {access:?}"))),
+        _ => return Err(Error::Invalid(format!("unknown access mode {access_mode_name:?}"))),
     };
     let CSIMountOptions { fs_type, mount_flags } = options.cloned().unwrap_or_default();
-    let (block, mount) = match attachment {
+    let (block, mount) = match attachment_mode {
         "block-device" => (Some(wire::Empty {}), None),
         "file-system" => (None, Some(wire::MountVolume { fs_type, mount_flags: mount_flags.unwrap_or_default() })),
-        _ => return Err(Error::Invalid(format!("unknown attachment mode {attachment:?}"))),
+        _ => return Err(Error::Invalid(format!("unknown attachment mode {attachment_mode:?}"))),
     };
     Ok(wire::VolumeCapability { block, mount, access_mode: Some(wire::EnumValue { value }) })
 }

@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::csi::client::ignore_not_found;
-use crate::csi::wire::{self, Empty, Map};
-use crate::csi::{Plugin, PluginRole, Registry, convert};
+use crate::csi::wire::{self, Empty, StringMap};
+use crate::csi::{Plugin, PluginRegistry, PluginRole, convert};
 use crate::error::{Error, run_blocking};
 use crate::lock::KeyedLock;
 use crate::mount;
-use crate::records::{RecordStore, create_private_dir, path_component};
+use crate::records::{RecordStore, create_private_dir, escape_path_component};
 
 /// A volume claim that the servers have granted.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub struct GrantedClaim {
     /// The access mode, attachment mode and mount options.
     pub usage: VolumeUsage,
     /// The context that the controller returned when it attached the volume.
-    pub publish_context: Map,
+    pub publish_context: StringMap,
 }
 
 /// Everything needed to unpublish a volume. It contains no secrets.
@@ -60,8 +60,8 @@ impl PublishRecord {
     fn new(claim: &GrantedClaim, plugin: &Plugin) -> Self {
         let GrantedClaim { allocation, label, volume, usage, .. } = claim;
         let access = if usage.read_only { "ro" } else { "rw" };
-        let usage = path_component(&format!("{access}-{}-{}", usage.attachment_mode, usage.access_mode));
-        let volume_subdir = Path::new(&path_component(&volume.id)).join(usage);
+        let usage = escape_path_component(&format!("{access}-{}-{}", usage.attachment_mode, usage.access_mode));
+        let volume_subdir = Path::new(&escape_path_component(&volume.id)).join(usage);
         let requires_staging = plugin.info.node_info.as_ref().is_some_and(|info| info.requires_node_stage_volume);
         Self {
             allocation: *allocation,
@@ -71,7 +71,7 @@ impl PublishRecord {
             external_id: convert::external_id(volume),
             plugin_id: volume.plugin_id.clone(),
             staging: requires_staging
-                .then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&volume_subdir)),
+                .then(|| Path::new("staging").join(escape_path_component(&volume.namespace)).join(&volume_subdir)),
             target: Path::new("per-alloc").join(allocation.to_string()).join(volume_subdir),
             published: false,
             releasing: false,
@@ -91,7 +91,7 @@ impl PublishRecord {
 #[derive(Debug)]
 pub struct Publisher {
     root: PathBuf,
-    plugins: Arc<Registry>,
+    plugins: Arc<PluginRegistry>,
     async_tasks: Tasks,
     store: RecordStore,
     records: watch::Sender<BTreeMap<String, PublishRecord>>,
@@ -102,7 +102,7 @@ pub struct Publisher {
 
 impl Publisher {
     /// Loads the records under `root`, which need not exist and must contain no symlinks.
-    pub async fn open(root: PathBuf, plugins: Arc<Registry>, async_tasks: Tasks) -> Result<Arc<Self>, Error> {
+    pub async fn open(root: PathBuf, plugins: Arc<PluginRegistry>, async_tasks: Tasks) -> Result<Arc<Self>, Error> {
         let store = RecordStore(root.join("published"));
         let records = watch::Sender::new(
             store.load::<PublishRecord>().await?.into_iter().map(|record| (record.key(), record)).collect(),
@@ -113,11 +113,11 @@ impl Publisher {
 
     /// The host path of a node plugin's base directory. It outlives the plugin's allocations.
     pub fn base_dir(&self, plugin_id: &str) -> PathBuf {
-        self.root.join("node").join(path_component(plugin_id))
+        self.root.join("node").join(escape_path_component(plugin_id))
     }
 
     /// Returns the mount path if the volume was published before an agent restart and is still mounted.
-    pub async fn restore(&self, allocation: AllocationId, label: &str) -> Result<Option<PathBuf>, Error> {
+    pub async fn find_published_mount(&self, allocation: AllocationId, label: &str) -> Result<Option<PathBuf>, Error> {
         let found = self
             .find_records(|stored| stored.allocation == allocation && stored.label == label && stored.published)
             .pop();
@@ -273,7 +273,7 @@ impl Publisher {
             let Some(path) = path else { continue };
             let (volume_id, host_path) = (record.external_id.clone(), base.join(path));
             let request = wire::NodeUnmountRequest { volume_id, path: path_in_plugin(&plugin, Some(path)) };
-            ignore_not_found::<Empty>(plugin.client.call(call, request, &Map::new()).await)?;
+            ignore_not_found::<Empty>(plugin.client.call(call, request, &StringMap::new()).await)?;
             if is_mounted(&host_path).await? {
                 return Err(Error::StillMounted(host_path));
             }

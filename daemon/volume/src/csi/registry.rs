@@ -51,12 +51,12 @@ impl Plugin {
 
 /// The running plugin instances, by a caller-chosen key.
 #[derive(Debug, Default)]
-pub struct Registry {
+pub struct PluginRegistry {
     instances: watch::Sender<BTreeMap<String, Arc<Plugin>>>,
     controller_locks: KeyedLock,
 }
 
-impl Registry {
+impl PluginRegistry {
     /// Adds or replaces an instance.
     pub fn insert(&self, key: &str, plugin: Plugin) {
         self.instances.send_modify(|by_key| drop(by_key.insert(key.to_owned(), Arc::new(plugin))));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 /// A protobuf `map<string, string>`.
-pub type Map = BTreeMap<String, String>;
+pub type StringMap = BTreeMap<String, String>;
 
 /// Declares messages as `TAG field: Type [encoding]`. `Debug` shows no field, because secrets and mount flags are among them.
 macro_rules! messages {
@@ -69,7 +69,7 @@ messages! {
     }
     /// A topological domain, such as a zone or rack, from which a volume is accessible.
     Topology {
-        1 segments: Map [btree_map = "string, string"],
+        1 segments: StringMap [btree_map = "string, string"],
     }
     /// The required and preferred topologies of a new volume.
     TopologyRequirement {
@@ -105,7 +105,7 @@ messages! {
     Volume {
         1 capacity_bytes: i64 [int64],
         2 volume_id: String [string],
-        3 volume_context: Map [btree_map = "string, string"],
+        3 volume_context: StringMap [btree_map = "string, string"],
         4 content_source: Option<ContentSource> [message, optional],
         5 accessible_topology: Vec<Topology> [message, repeated],
     }
@@ -114,8 +114,8 @@ messages! {
         1 name: String [string],
         2 capacity_range: Option<CapacityRange> [message, optional],
         3 volume_capabilities: Vec<VolumeCapability> [message, repeated],
-        4 parameters: Map [btree_map = "string, string"],
-        5 secrets: Map [btree_map = "string, string"],
+        4 parameters: StringMap [btree_map = "string, string"],
+        5 secrets: StringMap [btree_map = "string, string"],
         6 volume_content_source: Option<ContentSource> [message, optional],
         7 accessibility_requirements: Option<TopologyRequirement> [message, optional],
     }
@@ -126,7 +126,7 @@ messages! {
     /// The request of `DeleteVolume` and `DeleteSnapshot`.
     DeleteRequest {
         1 id: String [string],
-        2 secrets: Map [btree_map = "string, string"],
+        2 secrets: StringMap [btree_map = "string, string"],
     }
     /// The request of `ControllerPublishVolume`.
     ControllerPublishRequest {
@@ -134,26 +134,26 @@ messages! {
         2 node_id: String [string],
         3 volume_capability: Option<VolumeCapability> [message, optional],
         4 readonly: bool [bool],
-        5 secrets: Map [btree_map = "string, string"],
-        6 volume_context: Map [btree_map = "string, string"],
+        5 secrets: StringMap [btree_map = "string, string"],
+        6 volume_context: StringMap [btree_map = "string, string"],
     }
     /// The response of `ControllerPublishVolume`.
     ControllerPublishResponse {
-        1 publish_context: Map [btree_map = "string, string"],
+        1 publish_context: StringMap [btree_map = "string, string"],
     }
     /// The request of `ControllerUnpublishVolume`.
     ControllerUnpublishRequest {
         1 volume_id: String [string],
         2 node_id: String [string],
-        3 secrets: Map [btree_map = "string, string"],
+        3 secrets: StringMap [btree_map = "string, string"],
     }
     /// The request of `ValidateVolumeCapabilities`.
     ValidateRequest {
         1 volume_id: String [string],
-        2 volume_context: Map [btree_map = "string, string"],
+        2 volume_context: StringMap [btree_map = "string, string"],
         3 volume_capabilities: Vec<VolumeCapability> [message, repeated],
-        4 parameters: Map [btree_map = "string, string"],
-        5 secrets: Map [btree_map = "string, string"],
+        4 parameters: StringMap [btree_map = "string, string"],
+        5 secrets: StringMap [btree_map = "string, string"],
     }
     /// The response of `ValidateVolumeCapabilities`.
     ValidateResponse {
@@ -162,9 +162,9 @@ messages! {
     }
     /// The capabilities that a plugin has validated.
     Confirmed {
-        1 volume_context: Map [btree_map = "string, string"],
+        1 volume_context: StringMap [btree_map = "string, string"],
         2 volume_capabilities: Vec<VolumeCapability> [message, repeated],
-        3 parameters: Map [btree_map = "string, string"],
+        3 parameters: StringMap [btree_map = "string, string"],
     }
     /// The request of `ListVolumes`.
     ListVolumesRequest {
@@ -202,8 +202,8 @@ messages! {
     CreateSnapshotRequest {
         1 source_volume_id: String [string],
         2 name: String [string],
-        3 secrets: Map [btree_map = "string, string"],
-        4 parameters: Map [btree_map = "string, string"],
+        3 secrets: StringMap [btree_map = "string, string"],
+        4 parameters: StringMap [btree_map = "string, string"],
     }
     /// The response of `CreateSnapshot`, and a snapshot in a list.
     SnapshotEntry {
@@ -215,7 +215,7 @@ messages! {
         2 starting_token: String [string],
         3 source_volume_id: String [string],
         4 snapshot_id: String [string],
-        5 secrets: Map [btree_map = "string, string"],
+        5 secrets: StringMap [btree_map = "string, string"],
     }
     /// The response of `ListSnapshots`.
     ListSnapshotsResponse {
@@ -226,7 +226,7 @@ messages! {
     ControllerExpandRequest {
         1 volume_id: String [string],
         2 capacity_range: Option<CapacityRange> [message, optional],
-        3 secrets: Map [btree_map = "string, string"],
+        3 secrets: StringMap [btree_map = "string, string"],
         4 volume_capability: Option<VolumeCapability> [message, optional],
     }
     /// The response of `ControllerExpandVolume`, and of `NodeExpandVolume`, which has only the capacity.
@@ -237,22 +237,22 @@ messages! {
     /// The request of `NodeStageVolume`.
     NodeStageRequest {
         1 volume_id: String [string],
-        2 publish_context: Map [btree_map = "string, string"],
+        2 publish_context: StringMap [btree_map = "string, string"],
         3 staging_target_path: String [string],
         4 volume_capability: Option<VolumeCapability> [message, optional],
-        5 secrets: Map [btree_map = "string, string"],
-        6 volume_context: Map [btree_map = "string, string"],
+        5 secrets: StringMap [btree_map = "string, string"],
+        6 volume_context: StringMap [btree_map = "string, string"],
     }
     /// The request of `NodePublishVolume`.
     NodePublishRequest {
         1 volume_id: String [string],
-        2 publish_context: Map [btree_map = "string, string"],
+        2 publish_context: StringMap [btree_map = "string, string"],
         3 staging_target_path: String [string],
         4 target_path: String [string],
         5 volume_capability: Option<VolumeCapability> [message, optional],
         6 readonly: bool [bool],
-        7 secrets: Map [btree_map = "string, string"],
-        8 volume_context: Map [btree_map = "string, string"],
+        7 secrets: StringMap [btree_map = "string, string"],
+        8 volume_context: StringMap [btree_map = "string, string"],
     }
     /// The request of `NodeUnpublishVolume` and `NodeUnstageVolume`.
     NodeUnmountRequest {
@@ -266,7 +266,7 @@ messages! {
         3 capacity_range: Option<CapacityRange> [message, optional],
         4 staging_target_path: String [string],
         5 volume_capability: Option<VolumeCapability> [message, optional],
-        6 secrets: Map [btree_map = "string, string"],
+        6 secrets: StringMap [btree_map = "string, string"],
     }
 }
 

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::error::{Error, run_blocking};
-use crate::host::HostSettings;
+use crate::host::HostVolumeSettings;
 
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ struct PluginOutput {
     error: String,
 }
 
-pub(super) async fn fingerprint_all(settings: &HostSettings) -> BTreeMap<String, String> {
+pub(super) async fn fingerprint_all(settings: &HostVolumeSettings) -> BTreeMap<String, String> {
     let directory = settings.plugin_dir.clone();
     let ids = run_blocking(move || {
         let entries = match std::fs::read_dir(&directory) {
@@ -66,7 +66,7 @@ pub(super) async fn fingerprint_all(settings: &HostSettings) -> BTreeMap<String,
 }
 
 /// Returns the volume's path and capacity.
-pub(super) async fn create(settings: &HostSettings, volume: &HostVolume) -> Result<(String, i64), Error> {
+pub(super) async fn create(settings: &HostVolumeSettings, volume: &HostVolume) -> Result<(String, i64), Error> {
     let mut variables = plugin_env(settings, volume);
     variables.push(("DHV_CAPACITY_MIN_BYTES", volume.requested_capacity_min_bytes.to_string()));
     variables.push(("DHV_CAPACITY_MAX_BYTES", volume.requested_capacity_max_bytes.to_string()));
@@ -74,13 +74,13 @@ pub(super) async fn create(settings: &HostSettings, volume: &HostVolume) -> Resu
     parse_output(&volume.plugin_id, "create", &stdout).map(|output| (output.path, output.bytes))
 }
 
-pub(super) async fn delete(settings: &HostSettings, volume: &HostVolume) -> Result<(), Error> {
+pub(super) async fn delete(settings: &HostVolumeSettings, volume: &HostVolume) -> Result<(), Error> {
     let mut variables = plugin_env(settings, volume);
     variables.push(("DHV_CREATED_PATH", volume.host_path.clone()));
     run(settings, &volume.plugin_id, "delete", variables, OPERATION_TIMEOUT).await.map(drop)
 }
 
-fn plugin_env(settings: &HostSettings, volume: &HostVolume) -> Vec<(&'static str, String)> {
+fn plugin_env(settings: &HostVolumeSettings, volume: &HostVolume) -> Vec<(&'static str, String)> {
     vec![
         ("DHV_VOLUMES_DIR", settings.volumes_dir.to_string_lossy().into_owned()),
         ("DHV_PLUGIN_DIR", settings.plugin_dir.to_string_lossy().into_owned()),
@@ -111,7 +111,7 @@ impl Drop for ProcessGroupGuard {
 
 /// Runs a plugin and returns its standard output if it succeeds.
 pub(super) async fn run(
-    settings: &HostSettings,
+    settings: &HostVolumeSettings,
     id: &str,
     operation: &'static str,
     variables: Vec<(&'static str, String)>,

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use nomadd_model::HostVolume;
 
 use crate::error::Error;
-use crate::records::path_component;
+use crate::records::escape_path_component;
 
 pub(super) const ID: &str = "mkdir";
 pub(super) const VERSION: &str = "0.0.1";
 
 pub(super) fn path(volumes_dir: &Path, volume: &HostVolume) -> PathBuf {
-    volumes_dir.join(path_component(&volume.id))
+    volumes_dir.join(escape_path_component(&volume.id))
 }
 
 /// The `parameters` of a volume.

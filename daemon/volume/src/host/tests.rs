@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::*;
 
-fn settings(root: &Path) -> HostSettings {
+fn settings(root: &Path) -> HostVolumeSettings {
     let [records_dir, volumes_dir, plugin_dir] = ["records", "volumes", "plugins"].map(|name| root.join(name));
-    HostSettings { records_dir, volumes_dir, plugin_dir, node_id: "n1".into(), node_pool: "default".into() }
+    HostVolumeSettings { records_dir, volumes_dir, plugin_dir, node_id: "n1".into(), node_pool: "default".into() }
 }
 
 fn volume(plugin: &str, parameters: &[(&str, &str)]) -> HostVolume {

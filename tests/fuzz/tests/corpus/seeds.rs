@@ -66,7 +66,7 @@ fn segment() -> Vec<u8> {
     bytes.extend_from_slice(&1_u64.to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&body);
-    fix_checksums::segment(&mut bytes);
+    fix_checksums::in_log_segment(&mut bytes);
     bytes
 }
 
@@ -81,7 +81,7 @@ fn archive(encoded_state: &[u8]) -> Vec<u8> {
         bytes.extend_from_slice(part);
     }
     bytes.extend_from_slice(&[0; 16]);
-    fix_checksums::archive(&mut bytes);
+    fix_checksums::in_snapshot_file(&mut bytes);
     bytes
 }
 

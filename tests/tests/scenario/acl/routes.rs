@@ -12,21 +12,22 @@ use super::{owner_policy, run_in_namespace};
 
 /// The minimal policy that grants the required access; `None` where only a management token does. A new kind of
 /// `Access` must be added here.
-fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
+fn minimal_policy(route: &Route, required_access: Access) -> Option<String> {
     let policy_block = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
     let capability_block = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
     let namespace =
         |capabilities: AnyOfCapabilities| capability_block("namespace \"hidden\"", json!([capabilities[0]]));
-    let policy = match rule {
+    let policy = match required_access {
         Access::Management => return None,
         // A token may read only its own policies and roles, and this test requests others.
-        Access::PerItem if route.pattern.starts_with("/v1/acl/") => return None,
-        Access::PerItem => owner_policy("hidden") + &policy_block("node_pool \"*\"", &"write"),
+        Access::FilteredPerItem if route.pattern.starts_with("/v1/acl/") => return None,
+        Access::FilteredPerItem => owner_policy("hidden") + &policy_block("node_pool \"*\"", &"write"),
         Access::Public => policy_block("quota", &"read"),
-        Access::Namespace(needed) | Access::List(needed) | Access::InBody(needed) | Access::OnObject(_, needed) => {
-            namespace(needed)
-        }
-        Access::Services | Access::NamedNamespace => capability_block("namespace \"hidden\"", json!(["read-job"])),
+        Access::Namespace(needed)
+        | Access::List(needed)
+        | Access::NamespaceInBody(needed)
+        | Access::NamespaceOfObject(_, needed) => namespace(needed),
+        Access::Services | Access::NamespaceInPath => capability_block("namespace \"hidden\"", json!(["read-job"])),
         Access::AllocationData => capability_block("namespace \"hidden\"", json!(["read-fs"])),
         Access::Exec => capability_block("namespace \"hidden\"", json!(["alloc-exec", "alloc-node-exec"])),
         Access::Variables => {
@@ -40,7 +41,7 @@ fn minimal_policy(route: &Route, rule: Access) -> Option<String> {
         Access::NodePool(needed) => capability_block("node_pool \"hidden\"", json!([needed])),
         Access::Agent(needed) => policy_block("agent", &needed),
         Access::Operator(needed) => policy_block("operator", &needed),
-        Access::OperatorAllows(needed) => capability_block("operator", json!([needed])),
+        Access::OperatorCapability(needed) => capability_block("operator", json!([needed])),
         Access::Plugin(needed) => policy_block("plugin", &needed),
     };
     // Nomad requires these in addition to the route's own required access.
@@ -61,12 +62,12 @@ struct RouteFixture {
 impl RouteFixture {
     /// The status and text of a request about the objects of the namespace `hidden`. The body of a streaming response
     /// is left unread.
-    async fn call(&self, token: &Token, method: &str, route: &Route, rule: Access) -> (u16, String) {
+    async fn call(&self, token: &Token, method: &str, route: &Route, required_access: Access) -> (u16, String) {
         let field = |name: &str| self.allocation[name].as_str().unwrap();
-        let name = match rule {
-            Access::OnObject(ObjectKind::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
-            Access::OnObject(ObjectKind::Evaluation, _) => field("EvalID"),
-            Access::OnObject(ObjectKind::Deployment, _) => field("DeploymentID"),
+        let name = match required_access {
+            Access::NamespaceOfObject(ObjectKind::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
+            Access::NamespaceOfObject(ObjectKind::Evaluation, _) => field("EvalID"),
+            Access::NamespaceOfObject(ObjectKind::Deployment, _) => field("DeploymentID"),
             _ if route.pattern.starts_with("/v1/scaling") => self.scaling_policy.as_str().unwrap(),
             _ => "hidden",
         };
@@ -102,15 +103,16 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
     let mut failures = Vec::new();
 
     // All refusals first: the calls that are admitted change the cluster.
-    for (method, route, rule) in calls().filter(|(_, _, rule)| *rule != Access::Public) {
+    for (method, route, required_access) in calls().filter(|(_, _, required_access)| *required_access != Access::Public)
+    {
         for (caller, token) in [("no token", &Token::default()), ("another namespace's token", &outsider)] {
-            let (status, text) = fixture.call(token, method, route, rule).await;
-            let is_expected = match rule {
+            let (status, text) = fixture.call(token, method, route, required_access).await;
+            let is_expected = match required_access {
                 _ if status == 403 => text.starts_with("Permission denied: this needs"),
-                Access::PerItem => !text.contains("hidden"),
+                Access::FilteredPerItem => !text.contains("hidden"),
                 Access::Variables if status == 200 => text == "[]",
                 // The handler refuses the method before it reads the namespace.
-                Access::InBody(_) | Access::Variables => status == 405,
+                Access::NamespaceInBody(_) | Access::Variables => status == 405,
                 _ => false,
             };
             if !is_expected {
@@ -120,8 +122,8 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
     }
 
     let mut tokens: BTreeMap<String, Token> = BTreeMap::new();
-    for (method, route, rule) in calls() {
-        let token = match minimal_policy(route, rule) {
+    for (method, route, required_access) in calls() {
+        let token = match minimal_policy(route, required_access) {
             None => root.clone(),
             Some(policy) if tokens.contains_key(&policy) => tokens[&policy].clone(),
             Some(policy) => {
@@ -129,7 +131,7 @@ async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capabilit
                 tokens.entry(policy).or_insert(token).clone()
             }
         };
-        let (status, text) = fixture.call(&token, method, route, rule).await;
+        let (status, text) = fixture.call(&token, method, route, required_access).await;
         if text.starts_with("Permission denied: this needs") {
             failures.push(format!("{method} {} with its capability: {status} {text}", route.pattern));
         }

@@ -8,7 +8,7 @@ use serde_json::Value;
 pub const IDLE_SCRIPT: &str = "while :; do sleep 0.05; done";
 
 /// The configuration of an agent that can be restarted, without its ports and directories.
-pub fn durable_config(client_settings: &str, extra: &str) -> String {
+pub fn restartable_agent_config(client_settings: &str, extra: &str) -> String {
     format!("{PERSISTENT_STATE_CONFIG}{extra}").replace("client {\n", &format!("client {{\n{client_settings}\n"))
 }
 

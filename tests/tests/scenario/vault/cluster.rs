@@ -1,7 +1,7 @@
 //! Follows the steps of "Secure a cluster" in docs/security.md on three running agents, and then runs a job with a
 //! Vault secret and a value from nomadd's Consul-style KV store.
 
-use nomadd_tests::ctl::{CommandOutput, ctl, parse_value};
+use nomadd_tests::ctl::{CommandOutput, ctl, value_for_key};
 use nomadd_tests::{Agent, wait_until};
 use serde_json::{Value, json};
 
@@ -86,10 +86,11 @@ impl Fixture {
             .unwrap()
     }
 
-    /// Restarts one agent at a time, with `server` added to its server block and `blocks` appended.
-    async fn rolling_restart(&mut self, server: &str, blocks: &str) {
+    /// Restarts one agent at a time, with `server_settings` added to its server block and `blocks` appended.
+    async fn rolling_restart(&mut self, server_settings: &str, blocks: &str) {
         for number in 0..3 {
-            let text = self.base_configs[number].replacen("server {\n", &format!("server {{\n{server}"), 1) + blocks;
+            let text =
+                self.base_configs[number].replacen("server {\n", &format!("server {{\n{server_settings}"), 1) + blocks;
             self.agents[number].interrupt();
             self.agents[number].write_file("agent.hcl", &text);
             self.agents[number].spawn();
@@ -155,13 +156,13 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
     assert!(fixture.ctl(0, "job status", &["steady"]).await.expect_code(1).stderr.contains("Permission denied"));
 
     // Steps 4 to 6: the management token, a policy, and a token for deployments.
-    fixture.token = parse_value(&fixture.ctl_with_retry(0, "acl bootstrap", &[]).await, "Secret ID");
-    let root = fixture.token.clone();
+    fixture.token = value_for_key(&fixture.ctl_with_retry(0, "acl bootstrap", &[]).await, "Secret ID");
+    let management_token = fixture.token.clone();
     std::fs::write(fixture.path("deploy.hcl"), "namespace \"default\" {\n  policy = \"write\"\n}\n").unwrap();
     std::fs::write(fixture.path("web.hcl"), "kv \"web/*\" { policy = \"read\" }\n").unwrap();
     fixture.ctl_with_retry(0, "acl policy apply", &["deploy", "deploy.hcl"]).await;
     fixture.ctl_with_retry(0, "acl policy apply", &["-namespace", "default", "-job", "web", "web", "web.hcl"]).await;
-    let ci_token = parse_value(
+    let ci_token = value_for_key(
         &fixture.ctl_with_retry(0, "acl token create", &["-name", "ci", "-policy", "deploy"]).await,
         "Secret ID",
     );
@@ -196,7 +197,7 @@ async fn a_running_cluster_is_secured_and_renders_vault_and_kv_across_a_leader_c
 
     fixture.agents[leader].kill();
     fixture.until_leader(first).await;
-    fixture.token = root;
+    fixture.token = management_token;
     fixture.ctl_with_retry(second, "kv put", &["web/color", "blue"]).await;
     until_file(&fixture.agents[node], &allocation, "secrets/a", |text| text == "hunter2 blue").await;
     assert_eq!(read_task_file(&fixture.agents[node], &allocation, "local/starts"), "\n");

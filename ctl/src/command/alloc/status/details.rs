@@ -7,7 +7,7 @@ use nomadd_model::{AllocationMetric, MemoryStats, ResourceUsage, TaskState, Time
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{AllocationView, block};
+use super::{AllocationView, header};
 use crate::context::Context;
 use crate::show::placement;
 use crate::table::{KeyValueBlock, Table};
@@ -27,10 +27,10 @@ const MEGABYTE: i64 = 1 << 20;
 
 /// Formats all sections, separated by empty lines.
 pub fn format_details(view: &AllocationView, options: Options, context: &Context, now: Time) -> String {
-    let mut parts = vec![block::format_summary(view, options.verbose, now)];
+    let mut parts = vec![header::format_summary(view, options.verbose, now)];
     parts.extend(format_addresses(view, context));
     parts.extend(format_checks(view, context));
-    for name in block::ordered_tasks(view) {
+    for name in header::ordered_tasks(view) {
         if let Some(state) = view.allocation.task_states.get(name.as_str()) {
             parts.extend(format_task(view, &name, state, options, context));
         }
@@ -85,7 +85,7 @@ fn format_task(
     options: Options,
     context: &Context,
 ) -> Vec<String> {
-    let hook = block::lifecycle_hook(view, name);
+    let hook = header::lifecycle_hook(view, name);
     let hook = if hook.is_empty() { hook } else { format!(" ({hook})") };
     let title = context.bold(&format!("Task {name:?}{hook} is \"{}\"", state.state));
     let usage = view.resource_usage.as_ref().and_then(|usage| usage.tasks.get(name)?.resource_usage.as_ref());

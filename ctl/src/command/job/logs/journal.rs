@@ -126,7 +126,7 @@ async fn other_nodes(
     resolved: &ResolvedJob,
     context: &Context,
 ) -> Result<BTreeMap<NodeId, String>, Failure> {
-    let job: Job = requests::call(context, Request::get(resolved.path("")), "querying job").await?;
+    let job: Job = requests::call(context, Request::get(resolved.api_path("")), "querying job").await?;
     let nodes: Option<Vec<NodeListStub>> = requests::call(context, Request::get("/v1/nodes"), "querying nodes").await?;
     let mut nodes = nodes.unwrap_or_default();
     nodes.retain(|node| {
@@ -284,7 +284,7 @@ struct JournalFollower {
 }
 
 impl LineSource for JournalFollower {
-    async fn read_journal_line(&mut self) -> Result<Option<String>, String> {
+    async fn read_line(&mut self) -> Result<Option<String>, String> {
         let line = self.next_line().await.map_err(|reason| format!("{} ({reason})", self.node_name))?;
         self.since = Some(Time(line.time.0 + 1));
         Ok(Some(self.formatter.format(&line)))

@@ -34,7 +34,7 @@ pub struct LogReader {
 }
 
 impl LineSource for LogReader {
-    async fn read_journal_line(&mut self) -> Result<Option<String>, String> {
+    async fn read_line(&mut self) -> Result<Option<String>, String> {
         let line = self.next_line().await;
         let prefix = &self.log.line_prefix;
         line.map(|line| line.map(|line| format!("{prefix} {line}")))
@@ -92,7 +92,7 @@ impl LogReader {
             tail.extend(self.consume_frame(last_frame));
         } else {
             // The pattern is applied locally, so the last matching lines may be anywhere in the log.
-            let mut frames = self.client.frames(stream::with_origin(self.request(), false, "start", 0)).await?;
+            let mut frames = self.client.frames(stream::with_start_position(self.request(), false, "start", 0)).await?;
             while let Some(frame) = frames.next().await? {
                 tail.extend(self.consume_frame(frame));
             }
@@ -113,7 +113,7 @@ impl LogReader {
                 resume_offset(&files, file, self.offset)
             }
         };
-        self.client.frames(stream::with_origin(self.request(), self.follow, "start", offset)).await
+        self.client.frames(stream::with_start_position(self.request(), self.follow, "start", offset)).await
     }
 
     fn request(&self) -> Request {

@@ -28,7 +28,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::exactly_one(&args.job, "<job id>", "job periodic force")?;
     let resolved = resolve::parent_job(&context.client, prefix, "periodic", |job| job.periodic).await?;
     let context = Context { client: resolved.client.clone(), ..context };
-    let request = Request::put(resolved.path("/periodic/force"));
+    let request = Request::put(resolved.api_path("/periodic/force"));
     let response: PeriodicForceResponse =
         requests::call(&context, request, &format!("forcing periodic job {:?}", resolved.id)).await?;
     if args.detach {

@@ -27,7 +27,7 @@ pub struct Options {
 /// Formats all sections, separated by empty lines.
 pub fn format_details(view: &JobView, options: Options, context: &Context, now: Time) -> String {
     let section = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    if super::block::is_parameterized(&view.job) {
+    if super::header::is_parameterized(&view.job) {
         return parameterized_sections(view, context).join("\n\n");
     }
     if view.job.periodic.is_some() {

@@ -114,5 +114,5 @@ Node Pool     = default
 Status        = running
 Periodic      = false
 Parameterized = false";
-    assert_eq!(block::format_header(&rescheduled_job().job, Default::default()).replace("+00:00", "Z"), expected);
+    assert_eq!(header::format_header(&rescheduled_job().job, Default::default()).replace("+00:00", "Z"), expected);
 }

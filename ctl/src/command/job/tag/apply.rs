@@ -34,10 +34,10 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
     let version = match args.version {
         Some(version) => version,
-        None => requests::call::<Job>(&context, Request::get(resolved.path("")), "querying job").await?.version,
+        None => requests::call::<Job>(&context, Request::get(resolved.api_path("")), "querying job").await?.version,
     };
     let body = TagVersionRequest { description: args.description, version, ..TagVersionRequest::default() };
-    let request = Request::put(resolved.path(&format!("/versions/{}/tag", nomadd_api::encode_path_segment(name))));
+    let request = Request::put(resolved.api_path(&format!("/versions/{}/tag", nomadd_api::encode_path_segment(name))));
     let _: Value = requests::call_with_body(&context, request, &body, "tagging job version").await?;
     println!("Job version {version} tagged with name {name:?}");
     Ok(0)

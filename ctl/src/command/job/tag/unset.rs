@@ -25,7 +25,8 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
         return Err(Failure::usage("A version tag name must be specified using the -name flag", "job tag unset"));
     };
     let (resolved, context) = requests::resolve_job(prefix, &context).await?;
-    let request = Request::delete(resolved.path(&format!("/versions/{}/tag", nomadd_api::encode_path_segment(name))));
+    let request =
+        Request::delete(resolved.api_path(&format!("/versions/{}/tag", nomadd_api::encode_path_segment(name))));
     let _: Value = requests::call(&context, request, "untagging job version").await?;
     println!("Tag {name:?} removed from job {:?}", resolved.id);
     Ok(0)

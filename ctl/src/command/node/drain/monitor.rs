@@ -65,18 +65,18 @@ async fn next_allocations(id: &str, index: u64, context: &Context) -> Result<All
     if index > 0 {
         request = request.query("index", index).query("wait", BLOCKING_QUERY_WAIT);
     }
-    let to_failure = |error: ApiError| Failure::request("monitoring allocations", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("monitoring allocations", &error);
     let response = context.client.call::<Option<Vec<AllocationState>>>(request).await.map_err(to_failure)?;
     Ok(AllocationList { index: response.meta.index, allocations: response.value.unwrap_or_default() })
 }
 
 /// Monitors the drain from now on. Ctrl-C stops monitoring but not the drain.
-pub async fn watch(id: &str, system_jobs: SystemJobs, context: &Context) -> CommandResult {
-    watch_from(list_allocations(id, context).await?, id, system_jobs, context).await
+pub async fn follow_drain(id: &str, system_jobs: SystemJobs, context: &Context) -> CommandResult {
+    follow_drain_from(list_allocations(id, context).await?, id, system_jobs, context).await
 }
 
 /// Monitors the drain, and reports changes relative to `initial`.
-pub async fn watch_from(
+pub async fn follow_drain_from(
     initial: AllocationList,
     id: &str,
     system_jobs: SystemJobs,
@@ -96,7 +96,7 @@ async fn next_node(id: &str, index: u64, context: &Context) -> Result<(u64, Node
     if index > 0 {
         request = request.query("index", index).query("wait", BLOCKING_QUERY_WAIT);
     }
-    let to_failure = |error: ApiError| Failure::request("monitoring node", &error);
+    let to_failure = |error: ApiError| Failure::from_api_error("monitoring node", &error);
     let response = context.client.call::<Node>(request).await.map_err(to_failure)?;
     Ok((response.meta.index, response.value))
 }

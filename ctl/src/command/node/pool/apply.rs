@@ -6,7 +6,7 @@ use nomadd_model::{NodePool, NodePoolSchedulerConfiguration};
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure};
-use crate::specfile::{self, Fields};
+use crate::specfile::{self, SpecFields};
 
 /// Arguments of `node pool apply`.
 #[derive(Debug, clap::Args)]
@@ -26,17 +26,17 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let parsed = if args.json || specfile::is_api_json(&text) {
         specfile::parse_api_json(&name, &text, NodePool::FIELDS)?
     } else {
-        from_fields(Fields::parse(&name, &text)?)?
+        from_fields(SpecFields::parse(&name, &text)?)?
     };
     let pool: NodePool = parsed;
-    let to_failure = |error: nomadd_api::ApiError| Failure::request("applying node pool", &error);
+    let to_failure = |error: nomadd_api::ApiError| Failure::from_api_error("applying node pool", &error);
     let request = Request::put("/v1/node/pools").json(&pool).map_err(to_failure)?;
     context.client.bytes(request).await.map_err(to_failure)?;
     println!("Successfully applied node pool {:?}!", pool.name);
     Ok(0)
 }
 
-fn from_fields(mut fields: Fields) -> Result<NodePool, Failure> {
+fn from_fields(mut fields: SpecFields) -> Result<NodePool, Failure> {
     let Some((name, mut block)) = fields.take_labelled_block("node_pool")? else {
         return Err(Failure::new("Failed to parse input: it has no node_pool \"NAME\" { … } block"));
     };
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn parses_pool_specifications_including_the_examples() {
-        let parse_spec = |text: &str| from_fields(Fields::parse("pool.hcl", text)?);
+        let parse_spec = |text: &str| from_fields(SpecFields::parse("pool.hcl", text)?);
         for text in [super::super::init::HCL, super::super::init::HCL_SHORT] {
             let pool = parse_spec(text).unwrap_or_else(|failure| panic!("{}", failure.message));
             assert_eq!(pool.name, "example");

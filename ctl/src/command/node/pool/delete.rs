@@ -19,7 +19,7 @@ pub async fn run(args: Args, context: Context) -> CommandResult {
     let name = arguments::exactly_one(&args.name, "<node-pool>", "node pool delete")?;
     let request = Request::delete(format!("/v1/node/pool/{}", nomadd_api::encode_path_segment(name)));
     let response = context.client.bytes(request).await;
-    response.map_err(|error| Failure::request("deleting node pool", &error))?;
+    response.map_err(|error| Failure::from_api_error("deleting node pool", &error))?;
     println!("Successfully deleted node pool {name:?}!");
     Ok(0)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use nomadd_model::{AllocationListStub, ClientStatus, HostDiskStats, HostStats, SharedStr, Time};
 
-use super::{NodeView, block};
+use super::{NodeView, header};
 use crate::command::alloc::status::details::resident_memory;
 use crate::context::Context;
 use crate::show::allocations;
@@ -28,7 +28,7 @@ const MEGABYTE: u64 = 1 << 20;
 /// Formats all sections, separated by empty lines.
 pub fn format_details(view: &NodeView, options: Options, context: &Context, now: Time) -> String {
     let section = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    let mut parts = vec![block::format_header(view, options.short, options.verbose)];
+    let mut parts = vec![header::format_header(view, options.short, options.verbose)];
     if !options.short {
         if options.verbose {
             parts.extend(format_host_volumes(view).map(|table| section("Host Volumes", table)));

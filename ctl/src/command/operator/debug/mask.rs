@@ -154,7 +154,7 @@ pub(super) fn mask_text(text: &str) -> Option<(String, usize)> {
         let replacement = match secret_assignment {
             Some((name, value)) if !value.is_empty() => Some(format!("{name}={MASKED}")),
             _ if is_next_secret && !word.is_empty() && !is_secret_flag(word) => Some(MASKED.to_owned()),
-            _ => mask_credentials(word).or_else(|| mask_token(word)),
+            _ => mask_url_credentials(word).or_else(|| mask_token(word)),
         };
         if !word.is_empty() {
             is_next_secret = word.eq_ignore_ascii_case("bearer") || is_secret_flag(word);
@@ -173,7 +173,7 @@ fn mask_token(word: &str) -> Option<String> {
 }
 
 /// Masks the credentials in `scheme://user:password@host`.
-fn mask_credentials(word: &str) -> Option<String> {
+fn mask_url_credentials(word: &str) -> Option<String> {
     let (scheme, rest) = word.split_once("://")?;
     let host = rest.split('/').next().unwrap_or_default();
     let index = host.rfind('@').filter(|index| host[..*index].contains(':'))?;

@@ -81,9 +81,9 @@ pub fn run(args: Args) -> CommandResult {
     let attributes = attributes.into_iter().filter_map(|(kind, value)| Some((kind, value?))).collect();
     let generated =
         certificate::create_ca(&Subject { common_name: args.common_name, attributes }, args.days, &permitted_domains)?;
-    certificate::write(Path::new(&certificate_file), &generated.certificate, FileAccess::Public)?;
+    certificate::write_new_file(Path::new(&certificate_file), &generated.certificate, FileAccess::Public)?;
     println!("==> CA certificate saved to: {certificate_file}");
-    certificate::write(Path::new(&key_file), &generated.key, FileAccess::OwnerOnly)?;
+    certificate::write_new_file(Path::new(&key_file), &generated.key, FileAccess::OwnerOnly)?;
     println!("==> CA certificate key saved to: {key_file}");
     Ok(0)
 }

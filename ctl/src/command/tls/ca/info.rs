@@ -16,7 +16,8 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: &Args) -> CommandResult {
     let file = arguments::exactly_one(&args.file, "<CA file>", "tls ca info")?;
-    let text = certificate::read(file).map_err(|error| Failure::new(format!("Error reading CA file: {error}")))?;
+    let text =
+        certificate::read_pem_file(file).map_err(|error| Failure::new(format!("Error reading CA file: {error}")))?;
     let info = certificate::parse_info(&text)?;
     let mut table = Table::new(&["Serial Number", &info.serial]);
     table.add_row(["Issuer CN", &info.issuer]);

@@ -71,9 +71,10 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
         }
     }
     let (ca_file, ca_key_file) = (args.ca.replacen("#DOMAIN#", domain, 1), args.key.replacen("#DOMAIN#", domain, 1));
-    let ca = certificate::read(&ca_file).map_err(|error| Failure::new(format!("Error reading CA: {error}")))?;
-    let key =
-        certificate::read(&ca_key_file).map_err(|error| Failure::new(format!("Error reading CA key: {error}")))?;
+    let ca =
+        certificate::read_pem_file(&ca_file).map_err(|error| Failure::new(format!("Error reading CA: {error}")))?;
+    let key = certificate::read_pem_file(&ca_key_file)
+        .map_err(|error| Failure::new(format!("Error reading CA key: {error}")))?;
 
     // Agents always verify a name that ends in "nomad", whatever the domain. The name has only the certificate's own
     // region, so the certificate is not valid in another.
@@ -103,9 +104,9 @@ pub fn run(args: Args, context: &Context) -> CommandResult {
     println!("==> Using CA file {ca_file} and CA key {ca_key_file}");
     let generated =
         certificate::sign(&ca, &key, &CertificateRequest { common_name, dns_names, ip_addresses, days: args.days })?;
-    certificate::write(Path::new(&certificate_file), &generated.certificate, FileAccess::Public)?;
+    certificate::write_new_file(Path::new(&certificate_file), &generated.certificate, FileAccess::Public)?;
     println!("==> {certificate_title} Certificate saved to {certificate_file}");
-    certificate::write(Path::new(&key_file), &generated.key, FileAccess::OwnerOnly)?;
+    certificate::write_new_file(Path::new(&key_file), &generated.key, FileAccess::OwnerOnly)?;
     println!("==> {key_title} Certificate key saved to {key_file}");
     Ok(0)
 }

@@ -16,8 +16,8 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: &Args) -> CommandResult {
     let file = arguments::exactly_one(&args.file, "<certificate file>", "tls cert info")?;
-    let text =
-        certificate::read(file).map_err(|error| Failure::new(format!("Error reading certificate file: {error}")))?;
+    let text = certificate::read_pem_file(file)
+        .map_err(|error| Failure::new(format!("Error reading certificate file: {error}")))?;
     let info = certificate::parse_info(&text)?;
     let addresses: Vec<String> = info.ip_addresses.iter().map(ToString::to_string).collect();
     let mut table = Table::new(&["Serial Number", &info.serial]);

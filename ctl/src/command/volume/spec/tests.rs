@@ -3,7 +3,7 @@
 use super::*;
 
 fn parse_csi(text: &str) -> CSIVolume {
-    let Spec::Csi(volume) = parse("v.hcl", text).unwrap() else { panic!("not a CSI volume") };
+    let VolumeSpec::Csi(volume) = parse("v.hcl", text).unwrap() else { panic!("not a CSI volume") };
     *volume
 }
 
@@ -46,7 +46,7 @@ topology_request {
 #[test]
 fn a_host_volume_keeps_its_constraints_and_an_unquoted_mode() {
     let text = "type = \"host\"\nparameters { mode = 0750 }\nconstraint {\n  attribute = \"${attr.kernel.name}\"\n  value = \"linux\"\n}";
-    let Spec::Host(volume) = parse("v.hcl", text).unwrap() else { panic!("not a host volume") };
+    let VolumeSpec::Host(volume) = parse("v.hcl", text).unwrap() else { panic!("not a host volume") };
     assert_eq!(volume.parameters["mode"], "0750");
     let Constraint { l_target, operand, r_target } = &volume.constraints[0];
     assert_eq!([l_target, operand, r_target], ["${attr.kernel.name}", "=", "linux"]);

@@ -13,8 +13,8 @@ use crate::context::Context;
 use crate::fingerprint;
 
 /// The allocation's resources, with its ports at the host's current addresses.
-pub fn current_resources(context: &Context, assigned: &AssignedAllocation) -> Arc<AllocatedResources> {
-    let (stored, node) = (&assigned.allocation.allocated_resources, context.node());
+pub fn current_resources(context: &Context, assignment: &AssignedAllocation) -> Arc<AllocatedResources> {
+    let (stored, node) = (&assignment.allocation.allocated_resources, context.node());
     let group_ips = stored.shared.ports.iter().map(|port| port.host_ip.as_str());
     let task_ips = stored.tasks.values().flat_map(|task| &task.networks).map(|network| network.ip.as_str());
     if group_ips.chain(task_ips).all(|ip| ip.is_empty() || is_node_address(&node, ip)) {
@@ -30,7 +30,7 @@ pub fn current_resources(context: &Context, assigned: &AssignedAllocation) -> Ar
 /// Whether an existing container network maps a port from the wrong address, such as a former one. It is not outdated
 /// if the node lacks the desired address, or if it has other ports: after a job version reorders its tasks, it belongs
 /// to another, running task.
-pub fn is_outdated(existing: &[PortMapping], desired: &[PortMapping], node: &Node) -> bool {
+pub fn are_mappings_outdated(existing: &[PortMapping], desired: &[PortMapping], node: &Node) -> bool {
     let has_moved = |(existing, desired): (&PortMapping, &PortMapping)| {
         existing.host_port == desired.host_port
             && existing.host_ip != desired.host_ip
@@ -162,10 +162,14 @@ mod tests {
         for (existing, desired, expected) in
             [("10.0.0.1", "10.0.0.2", true), ("10.0.0.2", "10.0.0.2", false), ("10.0.0.2", "10.0.0.1", false)]
         {
-            assert_eq!(is_outdated(&port(80, existing), &port(80, desired), &node), expected, "{existing} {desired}");
+            assert_eq!(
+                are_mappings_outdated(&port(80, existing), &port(80, desired), &node),
+                expected,
+                "{existing} {desired}"
+            );
         }
         let desired = port(80, "10.0.0.2");
-        assert!(!is_outdated(&port(81, "10.0.0.1"), &desired, &node), "the network of another task");
-        assert!(!is_outdated(&[], &desired, &node), "the network of a task without ports");
+        assert!(!are_mappings_outdated(&port(81, "10.0.0.1"), &desired, &node), "the network of another task");
+        assert!(!are_mappings_outdated(&[], &desired, &node), "the network of a task without ports");
     }
 }

@@ -17,9 +17,9 @@ use super::AllocRunner;
 use crate::allocation::shared::RunningTask;
 use crate::allocation::state_machine::{AllocationInput, StoredRunnerState};
 use crate::allocation::task::{Phase, StoredTask, TaskInput};
-use crate::allocation::task_runner::driver::{self, Attempt};
+use crate::allocation::task_runner::driver::{self, StartAttempt};
 use crate::allocation::task_runner::process;
-use crate::hooks::{AllocOrigin, TaskOrigin, TaskStart};
+use crate::hooks::{PrerunReason, PrestartOutput, PrestartReason};
 
 /// How long to wait for an executor when its task is to stop. A working executor responds much sooner.
 const STOP_ADOPTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,7 +37,7 @@ impl AllocRunner {
         {
             // It resumed after the boot but that was not persisted, so it is not suspended.
             self.state_machine.cancel_suspension();
-            let _cancelled = self.prerun(AllocOrigin::Restored).await;
+            let _cancelled = self.prerun(PrerunReason::Restored).await;
         }
         let mut inputs = Vec::new();
         for (name, stored, outcome) in results {
@@ -51,7 +51,7 @@ impl AllocRunner {
         &mut self,
         stored_state: &'a StoredRunnerState,
     ) -> Vec<(&'a SharedStr, &'a StoredTask, AdoptOutcome)> {
-        let (store, allocation) = (self.context.store.clone(), self.shared.id);
+        let (store, allocation) = (self.context.store.clone(), self.shared_state.id);
         let executor_tasks =
             self.context.file_io_pool.run(move || store.tasks_with_executors(allocation)).await.unwrap_or_default();
         let mut results = Vec::new();
@@ -60,7 +60,7 @@ impl AllocRunner {
             if !may_have_process(stored.phase, has_executor) || !self.state_machine.tasks().contains_key(name) {
                 continue;
             }
-            let outcome = if driver::is_in_process(&self.assigned, name) {
+            let outcome = if driver::is_in_process(&self.assignment, name) {
                 Some(self.resume_in_process(name, stored).await)
             } else {
                 self.adopt_or_kill(name, stored).await
@@ -75,9 +75,15 @@ impl AllocRunner {
         if self.state_machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::RestartDelay) {
             return AdoptOutcome::Lost(LossReason::NeverStarted);
         }
-        let attempt = Attempt { restarts: self.restart_count(name), resumed_from: Some(stored.state.started_at) };
-        match driver::start(&self.context, &self.shared, name, TaskStart::new(TaskOrigin::AlreadyRunning), attempt)
-            .await
+        let attempt = StartAttempt { restarts: self.restart_count(name), resumed_from: Some(stored.state.started_at) };
+        match driver::start(
+            &self.context,
+            &self.shared_state,
+            name,
+            PrestartOutput::new(PrestartReason::AlreadyRunning),
+            attempt,
+        )
+        .await
         {
             Ok((handle, _)) => AdoptOutcome::Running(handle),
             Err(_) => AdoptOutcome::Lost(LossReason::NeverStarted),
@@ -86,14 +92,14 @@ impl AllocRunner {
 
     /// Finds a task's process or its exit status. If that fails, kills what is left of the task.
     async fn adopt_or_kill(&mut self, name: &SharedStr, stored: &StoredTask) -> Option<AdoptOutcome> {
-        let id = TaskHandleId::new(self.shared.id.to_string(), name.as_str());
-        let directory = self.context.store.executor_dir(self.shared.id, name);
+        let id = TaskHandleId::new(self.shared_state.id.to_string(), name.as_str());
+        let directory = self.context.store.executor_dir(self.shared_state.id, name);
         match self.reattach(name, stored, &id, &directory).await {
             Ok(AdoptOutcome::Running(handle)) => {
-                Some(AdoptOutcome::Running(driver::recover_task(&self.context, &self.shared, name, handle)))
+                Some(AdoptOutcome::Running(driver::recover_task(&self.context, &self.shared_state, name, handle)))
             }
             Ok(not_running) => {
-                driver::destroy_task(&self.context, &self.assigned, name).await;
+                driver::destroy_task(&self.context, &self.assignment, name).await;
                 Some(not_running)
             }
             Err(message) => {
@@ -145,8 +151,8 @@ impl AllocRunner {
         match outcome {
             AdoptOutcome::Running(handle) => {
                 let started_at = handle.started_at();
-                let running = RunningTask { handle: handle.clone(), usage: None };
-                self.shared.lock().running.insert(name.clone(), running);
+                let running = RunningTask { handle: handle.clone(), previous_usage: None };
+                self.shared_state.lock().running.insert(name.clone(), running);
                 self.spawn_task_runner(&name, Some(handle));
                 inputs.push((name, TaskInput::Adopted { started_at }));
             }

@@ -15,7 +15,7 @@ enum Severity {
 impl AllocRunner {
     pub(super) fn log_new_events(&mut self) {
         for (task, event) in self.state_machine.take_new_events() {
-            let (alloc_id, job) = (self.shared.id, &self.assigned.allocation.job_id);
+            let (alloc_id, job) = (self.shared_state.id, &self.assignment.allocation.job_id);
             let is_killed = self.state_machine.tasks().get(&task).is_some_and(TaskStateMachine::is_being_killed);
             // The desired state still describes the run that has just exited, because it is updated after this.
             let was_stopped = is_killed || self.task_runners.get(&task).is_some_and(|runner| runner.is_stopping());

@@ -12,7 +12,7 @@ use super::host_shutdown::HostState;
 use crate::allocation::shared::{SharedAllocState, job_and_group};
 use crate::allocation::state_machine::AllocationInput;
 use crate::context::Context;
-use crate::hooks::{self, AllocHandle, AllocHook, AllocOrigin, PostrunReason};
+use crate::hooks::{self, AllocHandle, AllocHook, PostrunReason, PrerunReason};
 
 /// How long the `prerun` of a restored allocation runs before it can be cancelled.
 const RESTORE_GRACE: Duration = Duration::from_secs(2);
@@ -39,12 +39,12 @@ impl std::fmt::Debug for Hooks {
 }
 
 impl Hooks {
-    pub(super) fn new(context: &Arc<Context>, shared: &Arc<SharedAllocState>) -> Self {
-        let assigned = shared.assigned();
+    pub(super) fn new(context: &Arc<Context>, shared_state: &Arc<SharedAllocState>) -> Self {
+        let assignment = shared_state.assignment();
         let alloc_hooks =
-            job_and_group(&assigned).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
+            job_and_group(&assignment).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
         let entries = alloc_hooks.into_iter().map(|hook| {
-            let handle = AllocHandle::new(context, shared, hook.name());
+            let handle = AllocHandle::new(context, shared_state, hook.name());
             (hook, handle)
         });
         Self { entries: entries.collect(), ..Self::default() }
@@ -72,24 +72,24 @@ impl Hooks {
 impl AllocRunner {
     /// Runs the `prerun` hooks, and breaks if the allocation is stopped meanwhile. After an error the tasks that have not started
     /// fail, and those that are running go on.
-    pub(super) async fn prerun(&mut self, origin: AllocOrigin) -> ControlFlow<()> {
+    pub(super) async fn prerun(&mut self, prerun_reason: PrerunReason) -> ControlFlow<()> {
         let mut entries = std::mem::take(&mut self.hooks.entries);
         self.hooks.pre_kill_done = false;
         let mut control_flow = ControlFlow::Continue(());
         for (hook, alloc) in &mut entries {
             let (name, is_cancellable) = (hook.name(), hook.is_cancellable());
-            let call = hook.prerun(alloc, origin);
-            let outcome = if is_cancellable { self.await_prerun(origin, call).await } else { Some(call.await) };
+            let call = hook.prerun(alloc, prerun_reason);
+            let outcome = if is_cancellable { self.await_prerun(prerun_reason, call).await } else { Some(call.await) };
             let Some(outcome) = outcome else {
                 control_flow = ControlFlow::Break(());
                 break;
             };
             if let Err(error) = outcome {
                 let error = error_chain(&*error);
-                tracing::error!(id = %self.shared.id, hook = name, error, "cannot set up an allocation");
+                tracing::error!(id = %self.shared_state.id, hook = name, error, "cannot set up an allocation");
                 self.handle_input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
                 // Tasks that are already running still need what the later hooks restore.
-                if origin != AllocOrigin::Restored {
+                if prerun_reason != PrerunReason::Restored {
                     break;
                 }
             }
@@ -100,9 +100,9 @@ impl AllocRunner {
 
     /// Waits for a `prerun` hook unless the allocation is stopped. A restored allocation that is already stopping gets
     /// `RESTORE_GRACE` to restore its existing resources, because its poststop tasks need them.
-    async fn await_prerun<T>(&mut self, origin: AllocOrigin, step: impl Future<Output = T>) -> Option<T> {
+    async fn await_prerun<T>(&mut self, prerun_reason: PrerunReason, step: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(step);
-        if origin == AllocOrigin::Restored
+        if prerun_reason == PrerunReason::Restored
             && let Some(Ok(outcome)) =
                 self.await_unless(|_| false, tokio::time::timeout(RESTORE_GRACE, &mut step)).await
         {
@@ -140,7 +140,7 @@ impl AllocRunner {
         for control in std::mem::take(&mut self.task_runners).into_values() {
             self.await_cleanup(control.shut_down()).await;
         }
-        self.context.node.set_active(self.shared.id, false);
+        self.context.node.set_allocation_active(self.shared_state.id, false);
         for (mut hook, alloc) in std::mem::take(&mut self.hooks.entries).into_iter().rev() {
             let is_cancellable = hook.is_cancellable();
             let call = hook.postrun(&alloc, reason);
@@ -156,7 +156,7 @@ impl AllocRunner {
             return;
         }
         self.publish_state();
-        self.report();
+        self.report_to_servers();
         let is_shutting_down = |runner: &Self| {
             runner.host_state == HostState::ShuttingDown || runner.agent_exiting || runner.is_agent_stopping()
         };

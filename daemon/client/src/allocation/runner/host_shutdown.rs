@@ -8,7 +8,7 @@ use super::AllocRunner;
 use super::prev_alloc::dir_access;
 use crate::allocation::state_machine::AllocationInput;
 use crate::directory::DirectoryError;
-use crate::hooks::AllocOrigin;
+use crate::hooks::PrerunReason;
 
 /// The state of the host, as it affects the allocation.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,30 +47,30 @@ impl AllocRunner {
         // This repeats if the host went down while the tasks were stopping, because that stop is completed first.
         while self.host_state == HostState::Up && self.state_machine.is_suspended() {
             self.ensure_directories().await;
-            if self.prerun(AllocOrigin::Rebooted).await.is_continue() {
+            if self.prerun(PrerunReason::Rebooted).await.is_continue() {
                 self.apply_unconfirmed_inputs();
                 self.handle_input(AllocationInput::Resume);
             }
-            self.handle_deferred();
+            self.handle_deferred_messages();
         }
     }
 
     /// Recreates missing directories. They may have been on an instance disk that does not survive a power-off.
     async fn ensure_directories(&mut self) {
-        let (shared, access) = (Arc::clone(&self.shared), dir_access(&self.assigned));
+        let (shared_state, access) = (Arc::clone(&self.shared_state), dir_access(&self.assignment));
         let result = self.context.file_io_pool.run(move || {
-            if !shared.directory.shared_dir().is_dir() {
-                tracing::warn!(id = %shared.id, "the directories of an allocation are missing; recreating them");
-                shared.directory.build(access)?;
+            if !shared_state.directory.shared_dir().is_dir() {
+                tracing::warn!(id = %shared_state.id, "the directories of an allocation are missing; recreating them");
+                shared_state.directory.build(access)?;
                 // The allocation that replaces this one looks for the files here again.
-                shared.lock().has_directories = true;
+                shared_state.lock().has_directories = true;
             }
             Ok::<_, DirectoryError>(())
         });
         let result = result.await;
         if let Ok(Err(error)) = result {
             let error = error_chain(&error);
-            tracing::error!(id = %self.shared.id, error, "cannot create the directories of an allocation");
+            tracing::error!(id = %self.shared_state.id, error, "cannot create the directories of an allocation");
             self.handle_input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
         }
     }

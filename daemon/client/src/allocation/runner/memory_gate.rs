@@ -33,7 +33,7 @@ impl MemoryGate {
             .saturating_sub(total_memory_mb(new));
         let active_allocs = existing.filter(|alloc| !alloc.runner_inbox.is_closed());
         let existing = active_allocs
-            .map(|alloc| (Arc::clone(alloc), total_memory_mb(&alloc.lock().assigned.allocation.allocated_resources)));
+            .map(|alloc| (Arc::clone(alloc), total_memory_mb(&alloc.lock().assignment.allocation.allocated_resources)));
         let gate = Self { existing: existing.collect(), available_mb };
         (!gate.has_enough_memory()).then_some(gate)
     }
@@ -65,7 +65,7 @@ impl MemoryGate {
 /// yet) reuses the memory of its predecessors, and needs none if it was stopped.
 fn additional_memory(alloc: &SharedAllocState, memory_mb: i64, memory_by_alloc: &BTreeMap<AllocationId, i64>) -> i64 {
     let view = alloc.lock();
-    let assignment = &view.assigned.allocation;
+    let assignment = &view.assignment.allocation;
     if view.has_directories {
         return memory_mb;
     }
@@ -84,7 +84,7 @@ fn additional_memory(alloc: &SharedAllocState, memory_mb: i64, memory_by_alloc: 
 fn is_stopping(alloc: &SharedAllocState) -> bool {
     let view = alloc.lock();
     view.has_directories
-        && (view.assigned.allocation.desired_status.is_terminal() || view.client_state.client_status.is_terminal())
+        && (view.assignment.allocation.desired_status.is_terminal() || view.client_state.client_status.is_terminal())
 }
 
 /// The memory of an allocation in MB, as the servers count it: tasks that never run together share it.
@@ -103,7 +103,7 @@ fn total_memory_mb(resources: &AllocatedResources) -> i64 {
 }
 
 /// Waits until one of the allocations is terminal.
-pub async fn wait_for_any(allocs: &[&SharedAllocState]) {
+pub async fn wait_until_any_terminal(allocs: &[&SharedAllocState]) {
     let mut closed_futures: Vec<_> = allocs.iter().map(|alloc| Box::pin(alloc.runner_inbox.closed())).collect();
     poll_fn(|context| match closed_futures.iter_mut().any(|closed| closed.as_mut().poll(context).is_ready()) {
         true => Poll::Ready(()),
@@ -146,9 +146,10 @@ mod tests {
         let allocation = Allocation { id, desired_status: desired, allocated_resources, ..Allocation::default() };
         let (runner, inbox) = mpsc::channel(1);
         let directory = AllocationDirectory::new(Path::new("/nowhere"), id);
-        let shared = SharedAllocState::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
-        shared.lock().has_directories = true;
-        (Arc::new(shared), inbox)
+        let shared_state =
+            SharedAllocState::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
+        shared_state.lock().has_directories = true;
+        (Arc::new(shared_state), inbox)
     }
 
     #[test]
@@ -199,7 +200,7 @@ mod tests {
         {
             let mut view = next.lock();
             view.has_directories = false;
-            Arc::make_mut(&mut view.assigned).allocation.previous_allocation = AllocationId([1; 16]);
+            Arc::make_mut(&mut view.assignment).allocation.previous_allocation = AllocationId([1; 16]);
         }
         assert!(MemoryGate::if_needed(&node, &new, existing.iter()).is_none());
     }

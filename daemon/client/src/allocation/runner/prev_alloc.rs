@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_driver::Registry;
+use nomadd_driver::DriverRegistry;
 use nomadd_model::{AllocatedResources, Allocation, AllocationId, SharedStr, Task, TaskGroup, TaskStatus};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_text::error_chain;
@@ -97,12 +97,12 @@ pub fn writes_to_volumes(group: &TaskGroup) -> bool {
 }
 
 /// How the tasks of an allocation access their directories.
-pub(super) fn dir_access(assigned: &AssignedAllocation) -> DirAccess {
-    let tasks = job_and_group(assigned).map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
-    let on_host = |task: &&Task| Registry::runs_on_host(&task.driver);
+pub(super) fn dir_access(assignment: &AssignedAllocation) -> DirAccess {
+    let tasks = job_and_group(assignment).map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
+    let on_host = |task: &&Task| DriverRegistry::runs_on_host(&task.driver);
     match tasks.iter().find(on_host) {
         None => DirAccess::Mounts,
-        Some(first) if tasks.iter().all(|task| on_host(&task) && task.user == first.user) => DirAccess::Host,
+        Some(first) if tasks.iter().all(|task| on_host(&task) && task.user == first.user) => DirAccess::HostPaths,
         Some(_) => DirAccess::SeveralUsers,
     }
 }
@@ -155,11 +155,11 @@ impl AllocRunner {
                     predecessors.truncate(owner_index + 1);
                     // Even if directories were created before an agent restart, the predecessor has the files until
                     // `prepare` moves them.
-                    self.shared.lock().has_directories = false;
+                    self.shared_state.lock().has_directories = false;
                     return predecessors.last().map(|(previous, _)| previous.directory.clone());
                 }
                 // None of them started, so the files are still with the predecessor of the oldest.
-                predecessors.last()?.0.lock().assigned.allocation.previous_allocation
+                predecessors.last()?.0.lock().assignment.allocation.previous_allocation
             }
             Predecessor::Remote(previous) => *previous,
         };
@@ -180,7 +180,7 @@ impl AllocRunner {
                 return;
             }
             // The timeout also picks up allocations that begin to stop meanwhile.
-            let any_stopped = tokio::time::timeout(WAIT_EVENT_DELAY, memory_gate::wait_for_any(&stopping));
+            let any_stopped = tokio::time::timeout(WAIT_EVENT_DELAY, memory_gate::wait_until_any_terminal(&stopping));
             let Some(result) = self.await_unless(Self::is_cancelled, any_stopped).await else { return };
             if result.is_err() && !std::mem::replace(&mut is_reported, true) {
                 let ids: Vec<String> =
@@ -203,7 +203,7 @@ impl AllocRunner {
                 return Err(reason);
             }
             if !std::mem::replace(&mut is_reported, true) {
-                tracing::warn!(id = %self.shared.id, reason, "an allocation is waiting for free disk space");
+                tracing::warn!(id = %self.shared_state.id, reason, "an allocation is waiting for free disk space");
                 self.emit_setup_message(format!(
                     "Waiting for free disk space to take over the files of the previous allocation: {reason}"
                 ));
@@ -219,35 +219,35 @@ impl AllocRunner {
     fn emit_setup_message(&mut self, text: String) {
         self.handle_input(AllocationInput::SetupMessage(text));
         self.publish_state();
-        self.report();
+        self.report_to_servers();
     }
 
     async fn try_prepare(&mut self, inherited_dir: Option<AllocationDirectory>) -> Result<(), PrepareError> {
-        let (shared, store) = (Arc::clone(&self.shared), self.context.store.clone());
-        let (assigned, stored_state) = (Arc::clone(&self.assigned), self.state_machine.to_stored());
+        let (shared_state, store) = (Arc::clone(&self.shared_state), self.context.store.clone());
+        let (assignment, stored_state) = (Arc::clone(&self.assignment), self.state_machine.to_stored());
         self.last_persisted = Some(stored_state.clone());
-        let access = dir_access(&assigned);
+        let access = dir_access(&assignment);
         // A stopped allocation without inherited files gets no directories, or its successor would look for the files
         // there.
         let needs_directories = inherited_dir.is_some() || !self.is_cancelled();
         let prepared = self.context.file_io_pool.run(move || -> Result<(), PrepareError> {
-            let directory = &shared.directory;
+            let directory = &shared_state.directory;
             if needs_directories {
                 directory.build(access)?;
             }
-            if let (Some(previous), Some((_, group))) = (&inherited_dir, job_and_group(&assigned))
+            if let (Some(previous), Some((_, group))) = (&inherited_dir, job_and_group(&assignment))
                 && let Err(error) = sticky_disk::move_from_previous(previous, directory, group)
             {
                 if is_disk_full(&error) {
                     return Err(error.into());
                 }
                 // As in Nomad, the allocation starts without them.
-                tracing::error!(id = %assigned.allocation.id, error = error_chain(&error), "cannot migrate the files of the previous allocation");
+                tracing::error!(id = %assignment.allocation.id, error = error_chain(&error), "cannot migrate the files of the previous allocation");
             }
             // From now on a successor finds the files here.
-            shared.lock().has_directories |= needs_directories;
+            shared_state.lock().has_directories |= needs_directories;
             disk_migration::remove_staging_directory(directory);
-            Ok(store.create_allocation(&assigned, &stored_state)?)
+            Ok(store.create_allocation(&assignment, &stored_state)?)
         });
         prepared.await?
     }
@@ -256,12 +256,12 @@ impl AllocRunner {
         if let Some(orphan) = orphaned_directory(&self.context, previous).await {
             return Some(orphan);
         }
-        let (_, group) = job_and_group(&self.assigned)?;
+        let (_, group) = job_and_group(&self.assignment)?;
         let migrates = group.ephemeral_disk.migrate;
         let params = MigrationParams {
             previous,
-            successor: self.shared.id,
-            directory: self.shared.directory.clone(),
+            successor: self.shared_state.id,
+            directory: self.shared_state.directory.clone(),
             task_names: group.tasks.iter().map(|task| task.name.to_string()).collect(),
             max_bytes: u64::try_from(group.ephemeral_disk.size_mb).unwrap_or_default().saturating_mul(MIB),
         };
@@ -285,7 +285,7 @@ impl AllocRunner {
             Err(error) => error,
         };
         let reason = error_chain(&error);
-        tracing::warn!(id = %self.shared.id, %previous, reason, "cannot migrate the files of the previous allocation");
+        tracing::warn!(id = %self.shared_state.id, %previous, reason, "cannot migrate the files of the previous allocation");
         let text = format!(
             "The files of the previous allocation {previous} could not be migrated, and the task starts without \
              them: {reason}"
@@ -316,14 +316,14 @@ impl AllocRunner {
             RunnerMessage::Event(..) | RunnerMessage::ServicesChanged => {
                 self.handle_message(message);
                 self.publish_state();
-                self.report();
+                self.report_to_servers();
             }
             RunnerMessage::RestartRequest(_, reply) if self.state_machine.is_done() => {
                 drop(reply.send(Err(RequestError::ShouldNotRun)))
             }
             // No task is running. The caller may have disconnected.
             RunnerMessage::RestartRequest(_, reply) | RunnerMessage::Signal(_, _, reply)
-                if self.shared.is_adoption_finished() =>
+                if self.shared_state.is_adoption_finished() =>
             {
                 drop(reply.send(Err(RequestError::NotRunning)));
             }
@@ -358,7 +358,7 @@ impl AllocRunner {
                     | RunnerMessage::Remove
             )
         };
-        self.shared.lock().assigned.allocation.desired_status.is_terminal()
+        self.shared_state.lock().assignment.allocation.desired_status.is_terminal()
             || self.deferred_messages.iter().any(is_stop)
     }
 }

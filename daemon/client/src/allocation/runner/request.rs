@@ -15,7 +15,7 @@ impl AllocRunner {
     /// `shutdown_delay` and until the old processes have exited. The restart continues if the caller disconnects, or
     /// the services would stay deregistered.
     pub(super) fn prepare_restart(&mut self, request: RestartRequest, reply: ReplySender) {
-        let group = job_and_group(&self.assigned).map(|(_, group)| group).filter(|group| !group.services.is_empty());
+        let group = job_and_group(&self.assignment).map(|(_, group)| group).filter(|group| !group.services.is_empty());
         let delay = group.map(|group| group.shutdown_delay.unwrap_or_default()).filter(|delay| match request {
             RestartRequest::AllTasks => true,
             RestartRequest::RunningTasks | RestartRequest::ByHook(..) => delay.0 > 0,
@@ -29,7 +29,7 @@ impl AllocRunner {
                 TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with_detail(detail::DELAY, delay.as_nanos());
             self.handle_input(AllocationInput::Event(None, event));
         }
-        let (delay, runner) = (delay.to_std(), self.shared.runner_inbox.clone());
+        let (delay, runner) = (delay.to_std(), self.shared_state.runner_inbox.clone());
         self.hooks.begin_restart();
         self.async_tasks.spawn(TaskKind::Request, async move {
             let (outcome_sender, outcome) = oneshot::channel();
@@ -83,8 +83,8 @@ impl AllocRunner {
 
     /// The processes of the tasks that match the filter.
     fn running_handles(&self, predicate: impl Fn(&SharedStr) -> bool) -> Vec<(SharedStr, Handle)> {
-        let view = self.shared.lock();
-        let running = view.running.iter().filter(|(name, _)| predicate(name));
+        let state = self.shared_state.lock();
+        let running = state.running.iter().filter(|(name, _)| predicate(name));
         running.map(|(name, running)| (name.clone(), running.handle.clone())).collect()
     }
 
@@ -99,7 +99,7 @@ impl AllocRunner {
             return;
         }
         let signal = if signal.is_empty() { "SIGKILL" } else { signal };
-        let is_valid_signal = signals::number(signal).is_some();
+        let is_valid_signal = signals::parse_signal(signal).is_some();
         for (name, _) in running.iter().filter(|_| is_valid_signal) {
             self.handle_input(AllocationInput::Signaled(name.clone(), signal.to_owned()));
         }

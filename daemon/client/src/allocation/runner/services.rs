@@ -30,12 +30,12 @@ impl ServicesSync {
 
 impl AllocRunner {
     fn checks_key(&self) -> HookKey {
-        HookKey { allocation: self.shared.id, task: None, hook: "checks" }
+        HookKey { allocation: self.shared_state.id, task: None, hook: "checks" }
     }
 
     /// Loads the saved checks. Servers keep the services they have until those that are still running have registered again.
     pub(super) async fn restore_services(&mut self) {
-        let owners = spec::owners(&self.assigned);
+        let owners = spec::service_owners(&self.assignment);
         if owners.is_empty() {
             return;
         }
@@ -43,25 +43,25 @@ impl AllocRunner {
         match self.context.file_io_pool.run(move || store.hook_state(&key)).await {
             Ok(Ok(saved)) => self.services.saved_checks = saved.unwrap_or_default(),
             Ok(Err(error)) => {
-                tracing::warn!(id = %self.shared.id, error = error_chain(&error), "cannot read the saved checks")
+                tracing::warn!(id = %self.shared_state.id, error = error_chain(&error), "cannot read the saved checks")
             }
             Err(_shutting_down) => {}
         }
-        self.shared.services().restore(self.services.saved_checks.clone(), owners);
+        self.shared_state.services().restore(self.services.saved_checks.clone(), owners);
     }
 
     /// After the agent has reattached to the running tasks, only those have yet to register.
     pub(super) fn finish_restoring_services(&self) {
-        for owner in spec::owners(&self.assigned) {
-            if owner.as_ref().is_none_or(|task| !self.shared.lock().running.contains_key(task)) {
-                self.shared.services().skip_restore(&owner);
+        for owner in spec::service_owners(&self.assignment) {
+            if owner.as_ref().is_none_or(|task| !self.shared_state.lock().running.contains_key(task)) {
+                self.shared_state.services().skip_restore(&owner);
             }
         }
     }
 
     /// The whole set of instances, if it differs from what servers were last sent.
     pub(super) fn changed_services(&mut self) -> Option<Vec<ServiceInstance>> {
-        let registry = self.shared.services();
+        let registry = self.shared_state.services();
         if registry.revision() == self.services.reported_revision {
             return None;
         }
@@ -75,7 +75,7 @@ impl AllocRunner {
     /// Saves the state of the checks if it has changed. A write that fails is repeated with the next change.
     pub(super) async fn persist_checks(&mut self) {
         let (revision, saved) = {
-            let registry = self.shared.services();
+            let registry = self.shared_state.services();
             (registry.revision(), (registry.revision() != self.services.saved_revision).then(|| registry.to_saved()))
         };
         let Some(saved) = saved.flatten() else { return };
@@ -87,7 +87,7 @@ impl AllocRunner {
         match self.context.file_io_pool.run(move || store.put_hook_state(&key, &state)).await {
             Ok(Ok(())) => self.services.saved_checks = saved,
             Ok(Err(error)) => {
-                tracing::warn!(id = %self.shared.id, error = error_chain(&error), "cannot save the checks")
+                tracing::warn!(id = %self.shared_state.id, error = error_chain(&error), "cannot save the checks")
             }
             Err(_shutting_down) => {}
         }
@@ -99,14 +99,14 @@ impl AllocRunner {
             let task = owner.as_ref().and_then(|task| self.state_machine.tasks().get(task));
             task.is_none_or(|task| !task.is_dead() && task.rules().role != LifecycleRole::Poststop)
         };
-        let registry = self.shared.services();
+        let registry = self.shared_state.services();
         let unhealthy = |owner: ServiceOwner| {
-            registry.unhealthy_services(&owner, self.assigned.allocation.job_version).unwrap_or_else(|| {
-                let blocks = spec::service_blocks(&self.assigned, &owner).iter();
+            registry.unhealthy_services(&owner, self.assignment.allocation.job_version).unwrap_or_else(|| {
+                let blocks = spec::service_blocks(&self.assignment, &owner).iter();
                 let with_checks = blocks.filter(|service| !service.checks.is_empty());
                 with_checks.map(|service| service.name.clone()).collect()
             })
         };
-        spec::owners(&self.assigned).into_iter().filter(affects_health).flat_map(unhealthy).collect()
+        spec::service_owners(&self.assignment).into_iter().filter(affects_health).flat_map(unhealthy).collect()
     }
 }

@@ -17,7 +17,7 @@ const SIGINT: i32 = 2;
 
 impl AllocRunner {
     pub(super) fn spawn_task_runner(&mut self, name: &SharedStr, adopted_process: Option<Handle>) {
-        let control = TaskControl::spawn(&self.async_tasks, &self.context, &self.shared, name, adopted_process);
+        let control = TaskControl::spawn(&self.async_tasks, &self.context, &self.shared_state, name, adopted_process);
         self.task_runners.insert(name.clone(), control);
     }
 
@@ -55,7 +55,7 @@ impl AllocRunner {
 
     /// The signal that stops a task, and its kill timeout.
     pub(super) fn kill_config(&self, name: &SharedStr) -> (i32, Duration) {
-        let signal = find_task(&self.assigned, name).and_then(|task| kill_signal(task).ok()).unwrap_or(SIGINT);
+        let signal = find_task(&self.assignment, name).and_then(|task| kill_signal(task).ok()).unwrap_or(SIGINT);
         let timeout = self.state_machine.tasks().get(name).map(|task| task.rules().kill_timeout.to_std());
         (signal, timeout.unwrap_or_default())
     }

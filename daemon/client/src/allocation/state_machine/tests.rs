@@ -47,7 +47,7 @@ impl Scenario {
     fn stop(&mut self) -> Vec<String> {
         self.handle(AllocationInput::Stop(KillMode::Delayed))
     }
-    fn tick(&mut self, second: i64) -> Vec<String> {
+    fn tick_at(&mut self, second: i64) -> Vec<String> {
         self.now = time_at(second);
         self.handle(AllocationInput::Tick)
     }
@@ -176,7 +176,7 @@ fn group_shutdown_delay_precedes_the_stop_and_can_be_skipped() {
     scenario.report_started("main");
     assert_eq!(scenario.stop(), NO_ACTIONS);
     assert_eq!(scenario.state_machine.deadline(time_at(0)), Some(time_at(10)));
-    assert_eq!(scenario.tick(10), ["stop main"]);
+    assert_eq!(scenario.tick_at(10), ["stop main"]);
     let mut scenario = Scenario::new(group(), &[("main", rules(LifecycleRole::Main))]);
     scenario.start();
     scenario.report_started("main");
@@ -192,7 +192,7 @@ fn exceeding_max_run_duration_completes_without_running_poststop() {
     scenario.start();
     scenario.report_started("main");
     assert_eq!(scenario.state_machine.deadline(time_at(1)), Some(time_at(60)));
-    assert_eq!(scenario.tick(60), ["stop main"]);
+    assert_eq!(scenario.tick_at(60), ["stop main"]);
     assert_eq!(scenario.last_event("main"), "allocation exceeded max_run_duration");
     assert_eq!(scenario.report_exited("main", 143), NO_ACTIONS);
     assert!(scenario.state_machine.is_done());
@@ -209,7 +209,7 @@ fn a_failed_allocation_stays_failed_when_its_last_task_exceeds_max_run_duration(
     scenario.report_started("main");
     assert_eq!(scenario.report_exited("main", 1), ["start copy"]);
     scenario.report_started("copy");
-    assert_eq!(scenario.tick(60), ["stop copy"]);
+    assert_eq!(scenario.tick_at(60), ["stop copy"]);
     scenario.report_exited("copy", 143);
     assert_eq!(scenario.state_machine.status().0, ClientStatus::Failed);
 }
@@ -221,7 +221,7 @@ fn in_place_update_does_not_extend_max_run_duration() {
     scenario.start();
     scenario.report_started("main");
     scenario.state_machine.replace_rules(group, BTreeMap::new(), time_at(50));
-    assert_eq!(scenario.tick(60), ["stop main"]);
+    assert_eq!(scenario.tick_at(60), ["stop main"]);
 }
 
 fn with_health_checks(min_healthy: i64, deadline: i64) -> GroupRules {
@@ -246,14 +246,14 @@ fn an_allocation_is_healthy_when_all_tasks_ran_for_long_enough() {
     scenario.now = time_at(3);
     scenario.report_started("main");
     assert_eq!(scenario.state_machine.deadline(time_at(3)), Some(time_at(13)));
-    scenario.tick(12);
+    scenario.tick_at(12);
     assert!(scenario.state_machine.health().is_none());
     assert_eq!(
         scenario.state_machine.deadline(time_at(14)),
         Some(time_at(14)),
         "an overdue health evaluation is due immediately"
     );
-    scenario.tick(13);
+    scenario.tick_at(13);
     assert_eq!(scenario.state_machine.health().unwrap().healthy, Some(true));
     assert_eq!(scenario.state_machine.deadline(time_at(13)), None);
 }
@@ -277,7 +277,7 @@ fn an_allocation_is_unhealthy_when_a_task_fails_or_the_deadline_passes() {
     assert_eq!(scenario.last_event("main"), "Unhealthy because of failed task");
     let mut scenario = Scenario::new(with_health_checks(10, 60), &[("main", rules(LifecycleRole::Main))]);
     scenario.start();
-    scenario.tick(60);
+    scenario.tick_at(60);
     assert_eq!(scenario.state_machine.health().unwrap().healthy, Some(false));
     assert_eq!(scenario.last_event("main"), "Task not running by healthy_deadline of 1m0s");
 }
@@ -321,7 +321,7 @@ fn an_adopted_task_whose_start_was_not_persisted_does_not_start_twice() {
         Scenario::new(GroupRules::default(), &[("a", rules(LifecycleRole::Main)), ("b", rules(LifecycleRole::Main))]);
     let adopted = ["a", "b"].map(|task| (SharedStr::from(task), TaskInput::Adopted { started_at: time_at(0) }));
     assert_eq!(scenario.handle(AllocationInput::AdoptedTasks(adopted.into())), NO_ACTIONS);
-    assert_eq!(scenario.tick(1), NO_ACTIONS);
+    assert_eq!(scenario.tick_at(1), NO_ACTIONS);
     assert_eq!(scenario.state_machine.status().0, ClientStatus::Running);
 }
 
@@ -371,7 +371,7 @@ fn max_run_duration_does_not_affect_a_stopping_allocation() {
     scenario.report_started("main");
     assert_eq!(scenario.stop(), ["stop main"]);
     assert_eq!(scenario.state_machine.deadline(time_at(61)), None);
-    assert_eq!(scenario.tick(61), NO_ACTIONS);
+    assert_eq!(scenario.tick_at(61), NO_ACTIONS);
     scenario.report_exited("main", 0);
     assert_eq!(scenario.state_machine.status(), (ClientStatus::Complete, "All tasks have completed"));
 }
@@ -415,7 +415,11 @@ fn a_host_shutdown_stops_gracefully_and_resumes_only_after_confirmation() {
     assert_eq!(scenario.state_machine.deadline(scenario.now), None);
 
     let mut restarted = after_agent_restart(&scenario, &tasks);
-    assert_eq!((restarted.start(), restarted.tick(1000)), (vec![], vec![]), "no server has confirmed the allocation");
+    assert_eq!(
+        (restarted.start(), restarted.tick_at(1000)),
+        (vec![], vec![]),
+        "no server has confirmed the allocation"
+    );
     assert_eq!(restarted.handle(AllocationInput::Resume), ["start init", "start side"]);
     restarted.report_started("side");
     restarted.report_started("init");
@@ -485,8 +489,8 @@ fn a_suspended_allocation_fails_on_a_setup_error_and_otherwise_restarts_its_dead
     scenario.now = time_at(3600);
     assert_eq!(scenario.handle(AllocationInput::Resume), ["start web"]);
     scenario.report_started("web");
-    assert_eq!(scenario.tick(3659), NO_ACTIONS);
-    assert_eq!(scenario.tick(3661), ["stop web"]);
+    assert_eq!(scenario.tick_at(3659), NO_ACTIONS);
+    assert_eq!(scenario.tick_at(3661), ["stop web"]);
 }
 
 #[test]
@@ -512,7 +516,7 @@ fn a_restart_pending_at_a_power_loss_waits_for_the_servers() {
     assert_eq!(scenario.report_exited("web", 1), NO_ACTIONS);
     (scenario.state_machine.suspended, scenario.now) = (true, time_at(3600));
     let mut restarted = after_agent_restart(&scenario, &tasks);
-    assert_eq!((restarted.state_machine.deadline(scenario.now), restarted.tick(3600)), (None, vec![]));
+    assert_eq!((restarted.state_machine.deadline(scenario.now), restarted.tick_at(3600)), (None, vec![]));
     assert_eq!(restarted.handle(AllocationInput::Resume), ["start web"]);
 }
 
@@ -579,16 +583,16 @@ fn clock_step_preserves_remaining_durations() {
         scenario.start();
         scenario.report_started("side");
         scenario.report_started("web");
-        scenario.tick(5);
+        scenario.tick_at(5);
         scenario.report_exited("side", 1);
         let remaining = scenario.state_machine.deadline(scenario.now).unwrap().since(scenario.now);
         scenario.state_machine.adjust_for_clock_step(Duration::from_secs(step_secs));
         scenario.now = time_at(5 + step_secs);
         assert_eq!(scenario.state_machine.deadline(scenario.now).unwrap().since(scenario.now), remaining);
-        assert_eq!(scenario.tick(6 + step_secs), NO_ACTIONS);
+        assert_eq!(scenario.tick_at(6 + step_secs), NO_ACTIONS);
         assert!(scenario.state_machine.health().is_none() && !scenario.state_machine.is_stopping());
         assert_eq!(scenario.state_machine.tasks()["web"].state().started_at, time_at(step_secs));
-        scenario.tick(601 + step_secs);
+        scenario.tick_at(601 + step_secs);
         assert!(scenario.state_machine.is_stopping(), "max_run_duration has passed");
     }
 }
@@ -643,7 +647,7 @@ fn a_forced_stop_limits_a_poststop_task_to_its_kill_timeout() {
         if is_forced_early {
             assert_eq!(scenario.handle(AllocationInput::ForceStop), NO_ACTIONS);
         }
-        scenario.tick(100);
+        scenario.tick_at(100);
         assert_eq!(scenario.report_exited("main", 0), ["start cleanup"]);
         scenario.report_started("cleanup");
         if !is_forced_early {
@@ -651,7 +655,7 @@ fn a_forced_stop_limits_a_poststop_task_to_its_kill_timeout() {
             assert_eq!(scenario.handle(AllocationInput::ForceStop), NO_ACTIONS);
         }
         assert_eq!(scenario.state_machine.deadline(time_at(100)), Some(time_at(105)));
-        assert_eq!(scenario.tick(105), ["stop cleanup"]);
+        assert_eq!(scenario.tick_at(105), ["stop cleanup"]);
         assert!(scenario.last_event("cleanup").starts_with("Forced stop"));
         assert_eq!(scenario.report_exited("cleanup", 130), NO_ACTIONS, "the poststop task should not restart");
         assert_eq!(scenario.state_machine.status().0, ClientStatus::Complete);

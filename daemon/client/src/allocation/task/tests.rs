@@ -156,8 +156,10 @@ fn long_event_details_are_truncated() {
     task.handle(TaskInput::StartFailed(failure), time_at(1), 0);
     assert_eq!(messages(&task)[2], expected);
     let mut stored = task.stored().clone();
-    stored.state.events =
-        vec![TaskEvent::new(nomadd_model::TaskEventKind::DriverFailure, time_at(1)).with_detail(detail::DRIVER_ERROR, long_message)];
+    stored.state.events = vec![
+        TaskEvent::new(nomadd_model::TaskEventKind::DriverFailure, time_at(1))
+            .with_detail(detail::DRIVER_ERROR, long_message),
+    ];
     assert_eq!(messages(&TaskStateMachine::restore(rules(), stored)), [expected]);
 }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_driver::docker::DriverEvent;
-use nomadd_driver::{KillSignalOrigin, LaunchSpec, Registry, TaskContext};
+use nomadd_driver::{DriverRegistry, KillSignalOrigin, LaunchSpec, TaskContext};
 use nomadd_model::{SharedStr, Time};
 use nomadd_rpc::AssignedAllocation;
-use nomadd_supervisor::{Handle, Labels, LogSpec, TaskHandleId, users};
+use nomadd_supervisor::{Handle, LogSpec, TaskHandleId, TaskLabels, users};
 use nomadd_text::error_chain;
 use serde_json::Value;
 
@@ -18,14 +18,14 @@ use crate::allocation::task::{Recoverability, StartFailure, StartStep, TaskExit}
 use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, DirectoryOwner};
-use crate::hooks::TaskStart;
+use crate::hooks::PrestartOutput;
 
 /// A disk with fewer free bytes than this counts as full.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 
 /// One run of a task.
 #[derive(Clone, Copy, Debug)]
-pub struct Attempt {
+pub struct StartAttempt {
     /// How often the task was restarted.
     pub restarts: u64,
     /// The original start time, if the task ran inside the agent's process and is resumed after an agent restart.
@@ -35,24 +35,24 @@ pub struct Attempt {
 /// Starts the process of a task. The returned warnings list what the host does not provide or enforce.
 pub async fn start(
     context: &Arc<Context>,
-    shared: &SharedAllocState,
+    shared_state: &SharedAllocState,
     name: &SharedStr,
-    mut start: TaskStart,
-    attempt: Attempt,
+    mut start: PrestartOutput,
+    attempt: StartAttempt,
 ) -> Result<(Handle, Vec<String>), StartFailure> {
-    let assigned = shared.assigned();
+    let assignment = shared_state.assignment();
     let mut warnings = std::mem::take(&mut start.warnings);
-    let task = task_context(context, shared, name, start, attempt.restarts)?;
-    if let Some(kill_timeout) = find_task(&assigned, name).map(|task| task.kill_timeout)
+    let task = task_context(context, shared_state, name, start, attempt.restarts)?;
+    if let Some(kill_timeout) = find_task(&assignment, name).map(|task| task.kill_timeout)
         && kill_timeout > context.config.max_kill_timeout
     {
         let limit = context.config.max_kill_timeout;
         warnings
             .push(format!("kill_timeout {kill_timeout} is capped at {limit} by this node's client.max_kill_timeout"));
     }
-    let (pool_context, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
+    let (pool_context, driver) = (Arc::clone(context), driver_of(&assignment, name).to_owned());
     warnings.extend(context.drivers.warnings(&driver, &task));
-    let (directory, task_name) = (shared.directory.clone(), name.clone());
+    let (directory, task_name) = (shared_state.directory.clone(), name.clone());
     let prepared = context.task_start_pool.run(move || {
         let launch_spec = pool_context.drivers.prepare(&driver, task)?;
         let chowned =
@@ -62,7 +62,7 @@ pub async fn start(
     let mut launch_spec = match prepared.await {
         Ok(Ok((launch_spec, Ok(())))) => launch_spec,
         Ok(Ok((_, Err(error)))) => {
-            destroy_task(context, &assigned, name).await;
+            destroy_task(context, &assignment, name).await;
             return Err(StartFailure::recoverable(error_chain(&error)));
         }
         Ok(Err(error)) => return Err(StartFailure::from_prepare_error(&error)),
@@ -73,21 +73,21 @@ pub async fn start(
         &mut launch_spec
     {
         process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
-        warnings.extend(context.supervisor.enforcement().unenforced_note(&process.limits));
+        warnings.extend(context.supervisor.enforced_limits().unenforced_note(&process.limits));
     }
     // A container joins the allocation's network namespace by itself.
     if let LaunchSpec::Process(process) | LaunchSpec::VirtualMachine(process) = &mut launch_spec
         && process.container.is_none()
     {
         process.network_namespace =
-            network::current_attachment(context, &assigned).and_then(|alloc_network| alloc_network.namespace.clone());
+            network::current_attachment(context, &assignment).and_then(|alloc_network| alloc_network.namespace.clone());
     }
     match (launch_spec, attempt.resumed_from) {
         (LaunchSpec::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), warnings)),
         (launch_spec, _) => match launch_spec.start(&*context.supervisor, &context.runtime).await {
             Ok(handle) => Ok((handle, warnings)),
             Err(error) => {
-                destroy_task(context, &assigned, name).await;
+                destroy_task(context, &assignment, name).await;
                 let recoverability =
                     if error.is_recoverable() { Recoverability::Recoverable } else { Recoverability::Fatal };
                 Err(StartFailure::new(StartStep::Driver, error.error_chain(), recoverability))
@@ -99,32 +99,32 @@ pub async fn start(
 /// Builds the driver's input for a task.
 fn task_context(
     context: &Context,
-    shared: &SharedAllocState,
+    shared_state: &SharedAllocState,
     name: &SharedStr,
-    start: TaskStart,
+    start: PrestartOutput,
     restarts: u64,
 ) -> Result<TaskContext, StartFailure> {
-    let assigned = shared.assigned();
+    let assignment = shared_state.assignment();
     let missing_task = || StartFailure::fatal("the task is not in the allocation's group");
-    let ((job, group), task) = job_and_group(&assigned).zip(find_task(&assigned, name)).ok_or_else(missing_task)?;
-    let environment = task_env::for_task(context, shared, name).ok_or_else(missing_task)?;
-    let resources = &assigned.allocation.allocated_resources.tasks;
+    let ((job, group), task) = job_and_group(&assignment).zip(find_task(&assignment, name)).ok_or_else(missing_task)?;
+    let environment = task_env::for_task(context, shared_state, name).ok_or_else(missing_task)?;
+    let resources = &assignment.allocation.allocated_resources.tasks;
     let allocation_cpu_shares = resources.values().map(cpu_shares).sum();
-    let TaskStart { mounts, network, image, origin: _, warnings: _ } = start;
+    let PrestartOutput { mounts, network, image, reason: _, warnings: _ } = start;
     Ok(TaskContext {
-        id: handle_id(&assigned, name),
-        labels: Labels {
+        id: handle_id(&assignment, name),
+        labels: TaskLabels {
             namespace: job.namespace.to_string(),
             job: job.id.to_string(),
             group: group.name.to_string(),
             node_id: context.identity.id.to_string(),
             restart_count: restarts,
         },
-        config: environment.interpolate_value(&Value::Object(task.config.clone())),
+        config: environment.interpolate_json(&Value::Object(task.config.clone())),
         env: environment.variables().clone(),
-        user: task_env::task_user(context, shared, name),
-        task_directory: shared.directory.task(name).root,
-        alloc_directory: shared.directory.shared_dir(),
+        user: task_env::task_user(context, shared_state, name),
+        task_directory: shared_state.directory.task(name).root,
+        shared_directory: shared_state.directory.shared_dir(),
         volumes: mounts,
         network,
         image,
@@ -133,13 +133,13 @@ fn task_context(
             .map(|task_resources| task_limits(task_resources, allocation_cpu_shares, &context.node()))
             .unwrap_or_default(),
         log: LogSpec {
-            directory: shared.directory.logs(),
+            directory: shared_state.directory.logs_dir(),
             task: name.to_string(),
             max_files: task.log_config.max_files.max(1).unsigned_abs(),
             max_file_size_bytes: task.log_config.max_file_size_mb.max(1).unsigned_abs() << 20,
             disabled: task.log_config.disabled,
         },
-        state_directory: context.store.executor_dir(shared.id, name),
+        state_directory: context.store.executor_dir(shared_state.id, name),
         kill_signal: kill_signal(task)?,
         kill_signal_origin: if task.kill_signal.is_empty() { KillSignalOrigin::Driver } else { KillSignalOrigin::Job },
         kill_timeout: task.kill_timeout.min(context.config.max_kill_timeout).to_std(),
@@ -162,25 +162,25 @@ fn directory_owner(launch_spec: &LaunchSpec) -> Option<DirectoryOwner> {
 }
 
 /// Wraps the handle of a process that was found running after an agent restart, as the task's driver would have.
-pub fn recover_task(context: &Context, shared: &SharedAllocState, name: &str, handle: Handle) -> Handle {
-    let assigned = shared.assigned();
-    let id = handle_id(&assigned, name);
-    context.drivers.recover_task(driver_of(&assigned, name), &id, handle, &shared.directory.task(name).root)
+pub fn recover_task(context: &Context, shared_state: &SharedAllocState, name: &str, handle: Handle) -> Handle {
+    let assignment = shared_state.assignment();
+    let id = handle_id(&assignment, name);
+    context.drivers.recover_task(driver_of(&assignment, name), &id, handle, &shared_state.directory.task(name).root)
 }
 
 /// Waits for a task to exit, while its driver monitors it.
 pub async fn wait_exit(
     context: &Context,
-    shared: &SharedAllocState,
+    shared_state: &SharedAllocState,
     name: &str,
     handle: &Handle,
     emit: impl Fn(DriverEvent),
 ) -> TaskExit {
     let (driver, id) = {
-        let assigned = shared.assigned();
-        (driver_of(&assigned, name).to_owned(), handle_id(&assigned, name))
+        let assignment = shared_state.assignment();
+        (driver_of(&assignment, name).to_owned(), handle_id(&assignment, name))
     };
-    let variables = || task_env::for_task(context, shared, name).unwrap_or_default().variables().clone();
+    let variables = || task_env::for_task(context, shared_state, name).unwrap_or_default().variables().clone();
     tokio::select! {
         exit = process::wait_exit(handle, &emit) => exit,
         () = context.drivers.monitor(&driver, &id, handle, variables, &emit) => process::wait_exit(handle, &emit).await,
@@ -205,23 +205,23 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
 }
 
 /// Removes what the driver created for a task whose process has exited.
-pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation, name: &str) {
-    if find_task(assigned, name).is_some_and(|task| Registry::needs_cleanup(&task.driver)) {
-        let (pool_context, id) = (Arc::clone(context), handle_id(assigned, name));
+pub async fn destroy_task(context: &Arc<Context>, assignment: &AssignedAllocation, name: &str) {
+    if find_task(assignment, name).is_some_and(|task| DriverRegistry::needs_cleanup(&task.driver)) {
+        let (pool_context, id) = (Arc::clone(context), handle_id(assignment, name));
         // The thread pool stops when the agent exits, and what is left is removed at the agent's next start.
-        drop(context.cleanup_pool.run(move || pool_context.drivers.destroy_task(&id)).await);
+        drop(context.container_cleanup_pool.run(move || pool_context.drivers.destroy_task(&id)).await);
     }
 }
 
 /// Whether a task runs inside the agent's process, so that after an agent restart it is resumed instead of reattached.
-pub fn is_in_process(assigned: &AssignedAllocation, name: &str) -> bool {
-    driver_of(assigned, name) == nomadd_driver::mock::NAME
+pub fn is_in_process(assignment: &AssignedAllocation, name: &str) -> bool {
+    driver_of(assignment, name) == nomadd_driver::mock::NAME
 }
 
-fn driver_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> &'a str {
-    find_task(assigned, name).map_or("", |task| &task.driver)
+fn driver_of<'a>(assignment: &'a AssignedAllocation, name: &str) -> &'a str {
+    find_task(assignment, name).map_or("", |task| &task.driver)
 }
 
-fn handle_id(assigned: &AssignedAllocation, name: &str) -> TaskHandleId {
-    TaskHandleId::new(assigned.allocation.id.to_string(), name)
+fn handle_id(assignment: &AssignedAllocation, name: &str) -> TaskHandleId {
+    TaskHandleId::new(assignment.allocation.id.to_string(), name)
 }

@@ -16,7 +16,7 @@ use nomadd_volume::csi::GrantedClaim;
 use tokio::time::timeout;
 
 use crate::hooks::alloc::SetupError;
-use crate::hooks::{AllocHandle, AllocHook, AllocOrigin, MountedVolume, PostrunReason};
+use crate::hooks::{AllocHandle, AllocHook, MountedVolume, PostrunReason, PrerunReason};
 use crate::storage::{Storage, alloc_index};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -42,12 +42,12 @@ impl AllocHook for CsiHook {
         "csi"
     }
 
-    async fn prerun(&mut self, alloc: &AllocHandle, origin: AllocOrigin) -> Result<(), SetupError> {
-        let index = alloc_index(&alloc.assigned().allocation.name);
+    async fn prerun(&mut self, alloc: &AllocHandle, prerun_reason: PrerunReason) -> Result<(), SetupError> {
+        let index = alloc_index(&alloc.assignment().allocation.name);
         // All allocations claim in one order, so that two of them never hold a volume each and wait for the other's.
         self.requests.sort_by_key(|(_, request)| request.source_for(index));
-        let was_ready =
-            origin == AllocOrigin::Restored && alloc.load_state::<VolumesStage>().await? == Some(VolumesStage::Ready);
+        let was_ready = prerun_reason == PrerunReason::Restored
+            && alloc.load_state::<VolumesStage>().await? == Some(VolumesStage::Ready);
         for (label, request) in &self.requests {
             let source = request.source_for(index);
             let mut retry = VolumeRetry::new(alloc, format!("volume {source:?}"));
@@ -63,12 +63,12 @@ impl AllocHook for CsiHook {
     }
 
     async fn pre_kill(&mut self, alloc: &AllocHandle) {
-        self.storage.publisher.mark_releasing(alloc.id());
+        self.storage.volume_publisher.mark_releasing(alloc.id());
     }
 
     async fn postrun(&mut self, alloc: &AllocHandle, reason: PostrunReason) {
         let mut retry = VolumeRetry::new(alloc, "the release of its volumes".to_owned());
-        while let Err(error) = self.storage.publisher.unpublish(alloc.id()).await {
+        while let Err(error) = self.storage.volume_publisher.unpublish(alloc.id()).await {
             retry.log_and_back_off(error.to_string()).await;
         }
         // After a shutdown of the host the allocation runs again, so it keeps its claims.
@@ -76,15 +76,15 @@ impl AllocHook for CsiHook {
         {
             return;
         }
-        let (assigned, node) = (alloc.assigned(), &self.storage.node);
+        let (assignment, node) = (alloc.assignment(), &self.storage.node);
         // This includes volumes that were never mounted: the response to their claim may have been lost.
         for (_, request) in self.requests.iter().filter(|(_, request)| request.is_csi()) {
             let release = VolumeReleaseRequest {
                 node_id: node.identity.id,
                 secret: node.identity.secret,
                 alloc_id: alloc.id(),
-                namespace: assigned.allocation.namespace.clone(),
-                volume_id: request.source_for(alloc_index(&assigned.allocation.name)).into(),
+                namespace: assignment.allocation.namespace.clone(),
+                volume_id: request.source_for(alloc_index(&assignment.allocation.name)).into(),
             };
             loop {
                 match nomadd_rpc::connection::call::<_, Acknowledged>(
@@ -122,8 +122,8 @@ impl CsiHook {
         request: &VolumeRequest,
         retry: &mut VolumeRetry<'_>,
     ) -> Result<MountedVolume, VolumeError> {
-        let (publisher, allocation, read_only) = (&self.storage.publisher, retry.alloc.id(), request.read_only);
-        if let Some(path) = publisher.restore(allocation, label).await? {
+        let (publisher, allocation, read_only) = (&self.storage.volume_publisher, retry.alloc.id(), request.read_only);
+        if let Some(path) = publisher.find_published_mount(allocation, label).await? {
             return Ok(MountedVolume { path, read_only });
         }
         // Each attempt claims again, so that nothing is mounted under a claim that has since been revoked.

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 
 use crate::hooks::alloc::SetupError;
-use crate::hooks::{AllocHandle, AllocHook, AllocOrigin, PostrunReason};
+use crate::hooks::{AllocHandle, AllocHook, PostrunReason, PrerunReason};
 use crate::services::registration::Registration;
 use crate::services::registry::RegistrationOrigin;
 
@@ -29,11 +29,11 @@ impl AllocHook for GroupServicesHook {
         false
     }
 
-    async fn prerun(&mut self, alloc: &AllocHandle, origin: AllocOrigin) -> Result<(), SetupError> {
-        if origin == AllocOrigin::Fresh {
+    async fn prerun(&mut self, alloc: &AllocHandle, prerun_reason: PrerunReason) -> Result<(), SetupError> {
+        if prerun_reason == PrerunReason::Fresh {
             self.registration.validate(alloc)?;
         }
-        let registration_origin = if origin == AllocOrigin::Restored {
+        let registration_origin = if prerun_reason == PrerunReason::Restored {
             RegistrationOrigin::AlreadyRunning
         } else {
             RegistrationOrigin::Started

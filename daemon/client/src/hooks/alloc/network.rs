@@ -8,7 +8,7 @@ use crate::allocation::network;
 use crate::allocation::shared::job_and_group;
 use crate::context::Context;
 use crate::hooks::alloc::SetupError;
-use crate::hooks::{AllocHandle, AllocHook, AllocOrigin, PostrunReason};
+use crate::hooks::{AllocHandle, AllocHook, PostrunReason, PrerunReason};
 
 struct NetworkHook(Arc<Context>);
 
@@ -27,14 +27,14 @@ impl AllocHook for NetworkHook {
         false
     }
 
-    async fn prerun(&mut self, alloc: &AllocHandle, _: AllocOrigin) -> Result<(), SetupError> {
-        let assigned = alloc.assigned();
+    async fn prerun(&mut self, alloc: &AllocHandle, _: PrerunReason) -> Result<(), SetupError> {
+        let assignment = alloc.assignment();
         let group =
-            job_and_group(&assigned).map(|(_, group)| group).filter(|group| network::group_network(group).is_some());
+            job_and_group(&assignment).map(|(_, group)| group).filter(|group| network::group_network(group).is_some());
         let Some(first_task) = group.and_then(|group| group.tasks.first()) else { return Ok(()) };
         // Task references in the network block resolve to the first task.
         let environment = alloc.task(&first_task.name).base_environment();
-        Ok(network::set_up(&self.0, &assigned, &environment).await?)
+        Ok(network::set_up(&self.0, &assignment, &environment).await?)
     }
 
     async fn postrun(&mut self, alloc: &AllocHandle, _: PostrunReason) {

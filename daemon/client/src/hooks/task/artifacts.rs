@@ -10,7 +10,7 @@ use nomadd_model::{Task, TaskArtifact, TaskEvent, TaskEventKind};
 
 use crate::allocation::task::{Recoverability, StartStep};
 use crate::context::Context;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook, task_files};
 
 const MAX_PARALLEL_DOWNLOADS: usize = 3;
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -31,15 +31,15 @@ impl TaskHook for ArtifactsHook {
         "artifacts"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
         let current_boot_id = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default();
         let mut downloaded: DownloadedArtifacts = task.load_state().await.ok().flatten().unwrap_or_default();
         downloaded.retain(|_, boot_id| boot_id.as_ref().is_none_or(|boot_id| *boot_id == current_boot_id));
-        let blocks = task.definition().artifacts.into_iter().enumerate();
-        let missing: Vec<_> = blocks.filter(|(index, _)| !downloaded.contains_key(index)).collect();
+        let artifact_blocks = task.definition().artifacts.into_iter().enumerate();
+        let missing: Vec<_> = artifact_blocks.filter(|(index, _)| !downloaded.contains_key(index)).collect();
         if missing.is_empty() {
             return Ok(());
         }

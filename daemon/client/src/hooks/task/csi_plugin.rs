@@ -14,7 +14,7 @@ use nomadd_supervisor::container::{Access, Propagation};
 use nomadd_volume::csi::{CsiClient, Plugin, PluginKind, fingerprint};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::hooks::{BackgroundTask, RestartKind, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{BackgroundTask, PrestartOutput, PrestartReason, RestartKind, StartFailure, TaskHandle, TaskHook};
 use crate::storage::{Storage, StorageError};
 
 const SOCKET: &str = "csi.sock";
@@ -48,7 +48,7 @@ impl TaskHook for CsiPluginHook {
         "csi_plugin"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
         let kind = PluginKind::parse(&self.config.kind).ok_or_else(|| {
             StartFailure::fatal(format!("csi_plugin: type {:?} is not controller, node or monolith", self.config.kind))
         })?;
@@ -58,7 +58,7 @@ impl TaskHook for CsiPluginHook {
             let endpoint = format!("unix://{}", mount_dir.join(SOCKET).display());
             task.set_environment(BTreeMap::from([("CSI_ENDPOINT".to_owned(), endpoint)]));
         }
-        if start.origin == TaskOrigin::AlreadyRunning {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
         let start_failure = |error: StorageError| StartFailure::recoverable(format!("csi_plugin: {error}"));
@@ -66,7 +66,7 @@ impl TaskHook for CsiPluginHook {
         let mut mounts = vec![(socket_dir, mount_dir, Propagation::Private)];
         if kind != PluginKind::Controller {
             self.storage.create_base_dir(&self.config.id).await.map_err(start_failure)?;
-            let base_dir = self.storage.publisher.base_dir(&self.config.id);
+            let base_dir = self.storage.volume_publisher.base_dir(&self.config.id);
             mounts.push((base_dir, self.base_dir(), Propagation::Bidirectional));
             // Devices that are attached later appear only in the host's /dev. The driver decides who may be privileged.
             if task.definition().driver == "docker" && task.driver_config()["privileged"] == true {
@@ -99,7 +99,7 @@ impl TaskHook for CsiPluginHook {
     }
 
     async fn pre_kill(&mut self, task: &TaskHandle) {
-        let (publisher, id) = (&self.storage.publisher, &self.config.id);
+        let (publisher, id) = (&self.storage.volume_publisher, &self.config.id);
         if PluginKind::parse(&self.config.kind) != Some(PluginKind::Controller) && publisher.has_volumes(id) {
             sleep(STOP_GRACE).await;
             drop(timeout(RELEASE_TIMEOUT, publisher.wait_for_releases(id, task.alloc().id())).await);
@@ -123,7 +123,7 @@ impl CsiPluginHook {
     /// The *base directory*, below which the plugin stages and publishes volumes, as the plugin sees it.
     fn base_dir(&self) -> PathBuf {
         if self.uses_host_paths {
-            return self.storage.publisher.base_dir(&self.config.id);
+            return self.storage.volume_publisher.base_dir(&self.config.id);
         }
         self.config.stage_publish_base_dir.as_str().into()
     }

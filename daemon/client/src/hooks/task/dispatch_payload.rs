@@ -5,8 +5,8 @@ use std::path::Path;
 use async_trait::async_trait;
 use nomadd_model::Task;
 
-use crate::hooks::files::{Permissions, normalize};
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::hooks::files::{Permissions, normalize_path};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook, task_files};
 
 /// A payload may be a script.
 const PERMISSIONS: Permissions = Permissions { mode: 0o755, uid: None, gid: None };
@@ -29,15 +29,15 @@ impl TaskHook for DispatchPayloadHook {
         false
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        let payload = task.alloc().assigned().job.as_ref().map(|job| job.payload.0.clone()).unwrap_or_default();
-        if start.origin == TaskOrigin::AlreadyRunning
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        let payload = task.alloc().assignment().job.as_ref().map(|job| job.payload.0.clone()).unwrap_or_default();
+        if start.reason == PrestartReason::AlreadyRunning
             || payload.is_empty()
             || matches!(task.load_state().await, Ok(Some(true)))
         {
             return Ok(());
         }
-        let path = normalize(&Path::new("local").join(self.file.trim_start_matches('/')));
+        let path = normalize_path(&Path::new("local").join(self.file.trim_start_matches('/')));
         if !path.parent().is_some_and(|parent| parent.starts_with("local")) {
             return Err(StartFailure::fatal(format!("dispatch_payload: {:?} is not a file below local/", self.file)));
         }

@@ -12,13 +12,13 @@ use nomadd_model::{Redacted, Task, TaskEventKind, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::retry::HookRetry;
-use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::hooks::{BackgroundTask, PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook, task_files};
 use crate::node::DEFAULT_IDENTITY;
 
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 struct IdentityHook {
-    blocks: Vec<WorkloadIdentity>,
+    identity_blocks: Vec<WorkloadIdentity>,
     /// One renewal loop for each `identity` block, from the first start until the task is dead.
     renewals: Vec<BackgroundTask>,
 }
@@ -36,8 +36,8 @@ pub(super) fn exposed_identities(task: &Task) -> impl Iterator<Item = &WorkloadI
 }
 
 pub(super) fn hook(task: &Task) -> Option<Box<dyn TaskHook>> {
-    let blocks: Vec<_> = exposed_identities(task).cloned().collect();
-    (!blocks.is_empty()).then(|| Box::new(IdentityHook { blocks, renewals: Vec::new() }) as _)
+    let identity_blocks: Vec<_> = exposed_identities(task).cloned().collect();
+    (!identity_blocks.is_empty()).then(|| Box::new(IdentityHook { identity_blocks, renewals: Vec::new() }) as _)
 }
 
 #[async_trait]
@@ -46,9 +46,10 @@ impl TaskHook for IdentityHook {
         "identity"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
         if self.renewals.is_empty() {
-            self.renewals = try_join_all(self.blocks.iter().map(|block| prepare(task, block, start.origin))).await?;
+            self.renewals =
+                try_join_all(self.identity_blocks.iter().map(|block| prepare(task, block, start.reason))).await?;
         }
         Ok(())
     }
@@ -57,16 +58,16 @@ impl TaskHook for IdentityHook {
 async fn prepare(
     task: &TaskHandle,
     block: &WorkloadIdentity,
-    origin: TaskOrigin,
+    origin: PrestartReason,
 ) -> Result<BackgroundTask, StartFailure> {
     let now = task.alloc().runtime().clock.now();
     let saved: Option<IdentityToken> = task_files::load_private(task, &private_file_name(block)).await;
     let renew_at = match origin {
-        TaskOrigin::AlreadyRunning => {
+        PrestartReason::AlreadyRunning => {
             saved.iter().for_each(|token| set_token_variable(task, block, token));
             saved.map_or(Some(now), |token| token.renew_at)
         }
-        TaskOrigin::Start => {
+        PrestartReason::Start => {
             let token = match saved.filter(|token| token.renew_at.is_none_or(|time| time > now)) {
                 Some(token) => token,
                 None => acquire(task, block).await,

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use nomadd_model::Task;
 
 use crate::context::Context;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
 struct ImageHook(Arc<Context>);
 
@@ -21,8 +21,8 @@ impl TaskHook for ImageHook {
         "image"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
         let (driver, config, directory) = (task.definition().driver, task.driver_config(), task.directory().root);

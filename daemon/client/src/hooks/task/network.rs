@@ -8,7 +8,7 @@ use nomadd_driver::registry::Support;
 
 use crate::allocation::network;
 use crate::context::Context;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -28,16 +28,16 @@ impl TaskHook for NetworkHook {
         false
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
-        let (context, assigned, definition) = (&self.0, task.alloc().assigned(), task.definition());
-        let mut attachment = network::current_attachment(context, &assigned);
+        let (context, assignment, definition) = (&self.0, task.alloc().assignment(), task.definition());
+        let mut attachment = network::current_attachment(context, &assignment);
         if nomadd_driver::docker::DRIVER_NAMES.contains(&definition.driver.as_str()) {
             let dns = attachment.as_ref().and_then(|attachment| attachment.dns.clone());
             let container_network =
-                network::set_up_container_network(context, &assigned, &definition, &task.driver_config(), dns).await;
+                network::set_up_container_network(context, &assignment, &definition, &task.driver_config(), dns).await;
             attachment = container_network.map_err(StartFailure::recoverable)?.or(attachment);
         }
         start.network = attachment.as_deref().map(network::to_task_network).unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::allocation::network;
 use crate::allocation::shared::job_and_group;
 use crate::context::Context;
 use crate::environment::has_own_network;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
 struct PortsHook(Arc<Context>);
 
@@ -27,19 +27,19 @@ impl TaskHook for PortsHook {
         false
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
-        let (context, assigned) = (&self.0, task.alloc().assigned());
-        if network::current_attachment(context, &assigned).is_some_and(|attachment| attachment.namespace.is_some()) {
+        let (context, assignment) = (&self.0, task.alloc().assignment());
+        if network::current_attachment(context, &assignment).is_some_and(|attachment| attachment.namespace.is_some()) {
             return Ok(());
         }
-        if job_and_group(&assigned).is_some_and(|(_, group)| has_own_network(group)) {
+        if job_and_group(&assignment).is_some_and(|(_, group)| has_own_network(group)) {
             return Err(StartFailure::recoverable("the network of the allocation is not set up"));
         }
         let (resources, node, id) =
-            (network::current_resources(context, &assigned), context.node(), task.alloc().id().to_string());
+            (network::current_resources(context, &assignment), context.node(), task.alloc().id().to_string());
         network::close_conflicting_agent_listeners(context, &resources).await;
         let probe = move || {
             (

@@ -9,15 +9,15 @@ use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use nomadd_discovery::Cache;
 use nomadd_model::spec::Secret;
-use nomadd_model::{DataKey, Redacted, SecretMap, Task, TaskEventKind};
+use nomadd_model::{Redacted, SecretMap, SubscriptionKey, Task, TaskEventKind};
 use nomadd_template::{SecretOperation, SecretQuery};
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
-use super::vault::Session;
+use super::vault::VaultSession;
 use crate::access::{ReadOutcome, TaskAccess, authorize};
 use crate::hooks::retry::HookRetry;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook, task_files};
 
 const PRIVATE_FILE: &str = "secrets";
 /// How long a variable may be missing before a task event reports it. It usually arrives at once.
@@ -27,11 +27,11 @@ type SecretItems = BTreeMap<String, String>;
 
 struct SecretsHook {
     catalog: Cache,
-    vault_session: Option<Session>,
+    vault_session: Option<VaultSession>,
     is_fetched: bool,
 }
 
-pub(super) fn hook(task: &Task, catalog: &Cache, vault_session: Option<Session>) -> Option<Box<dyn TaskHook>> {
+pub(super) fn hook(task: &Task, catalog: &Cache, vault_session: Option<VaultSession>) -> Option<Box<dyn TaskHook>> {
     (!task.secrets.is_empty())
         .then(|| Box::new(SecretsHook { catalog: catalog.clone(), vault_session, is_fetched: false }) as _)
 }
@@ -42,14 +42,14 @@ impl TaskHook for SecretsHook {
         "secrets"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
         if self.is_fetched {
             return Ok(());
         }
         let definition = task.definition();
         let secrets: SecretMap = match task_files::load_private(task, PRIVATE_FILE).await {
             Some(secrets) => secrets,
-            None if start.origin == TaskOrigin::AlreadyRunning => return Ok(()),
+            None if start.reason == PrestartReason::AlreadyRunning => return Ok(()),
             None => {
                 let fetched = try_join_all(definition.secrets.iter().map(|block| self.fetch(task, block))).await?;
                 let by_reference = definition.secrets.iter().zip(fetched).flat_map(|(block, items)| {
@@ -75,12 +75,12 @@ impl SecretsHook {
         let error_message = |problem: &str| format!("Secret {:?}: {problem}", block.name);
         match (block.provider.as_str(), &self.vault_session) {
             ("nomad", _) => {
-                let alloc_namespace = task.alloc().assigned().allocation.namespace.clone();
+                let alloc_namespace = task.alloc().assignment().allocation.namespace.clone();
                 let namespace =
                     setting("namespace").filter(|name| !name.is_empty()).map_or(alloc_namespace, Into::into);
                 let missing_message =
                     format!("waiting for the variable {path:?} in namespace {:?}", namespace.as_str());
-                let key = DataKey::Variable { namespace, path: path.into() };
+                let key = SubscriptionKey::Variable { namespace, path: path.into() };
                 Ok(self
                     .read_variable(task, key, |denial| error_message(denial.as_deref().unwrap_or(&missing_message)))
                     .await)
@@ -113,14 +113,14 @@ impl SecretsHook {
     async fn read_variable(
         &self,
         task: &TaskHandle,
-        key: DataKey,
+        key: SubscriptionKey,
         describe: impl Fn(Option<String>) -> String,
     ) -> SecretItems {
         let mut access = TaskAccess::new(&self.catalog, task.alloc().id(), task.name());
         let mut watch = access.watch(key.clone());
         let (report_at, mut reported) = (Instant::now() + MISSING_EVENT_DELAY, String::new());
         loop {
-            let message = match authorize(access.acl().as_ref(), &key, watch.latest()) {
+            let message = match authorize(access.acl().as_ref(), &key, watch.current_and_mark_seen()) {
                 ReadOutcome::Value(value) => match &value.variable {
                     Some(variable) => return variable.items.0.clone(),
                     None => describe(None),

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use nomadd_model::Task;
 
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 use crate::services::registration::Registration;
 use crate::services::registry::RegistrationOrigin;
 
@@ -26,8 +26,8 @@ impl TaskHook for ServicesHook {
         "services"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             self.registration_origin = RegistrationOrigin::AlreadyRunning;
             return Ok(());
         }

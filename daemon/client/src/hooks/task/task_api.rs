@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use tokio::net::UnixListener;
 
 use crate::context::Context;
-use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{BackgroundTask, PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
 const SOCKET: &str = "api.sock";
 /// Further connections of a task wait until one of these is closed.
@@ -46,7 +46,7 @@ impl TaskHook for TaskApiHook {
     }
 
     /// Most tasks never use the socket, so a task starts without it if it cannot be created.
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
         if self.server.is_some() {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl TaskHook for TaskApiHook {
             task.alloc().file_io_pool().run(move || bind(&directory)).await.map_err(StartFailure::recoverable)?;
         match bound.and_then(UnixListener::from_std) {
             Ok(listener) => self.server = Some(task.alloc().spawn(serve(Arc::clone(&self.context), listener))),
-            Err(error) if start.origin == TaskOrigin::Start => {
+            Err(error) if start.reason == PrestartReason::Start => {
                 start.warnings.push(format!("The task has no Task API: cannot create secrets/{SOCKET}: {error}"));
             }
             Err(error) => tracing::warn!(%error, id = %task.alloc().id(), "cannot create the socket of the Task API"),

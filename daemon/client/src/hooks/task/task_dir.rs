@@ -8,7 +8,7 @@ use nomadd_text::error_chain;
 use super::identity;
 use crate::context::Context;
 use crate::hooks::task_files::PRIVATE_TMPFS_MB;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
 struct TaskDirHook(Arc<Context>);
 
@@ -26,8 +26,8 @@ impl TaskHook for TaskDirHook {
         false
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
         let (directory, name) = (task.alloc().directory().clone(), task.name().clone());
@@ -36,7 +36,7 @@ impl TaskHook for TaskDirHook {
             || !definition.secrets.is_empty()
             || identity::exposed_identities(&definition).next().is_some();
         let built = self.0.file_io_pool.run(move || {
-            directory.build_task(&name, definition.resources.secrets_mb)?;
+            directory.create_task_dirs(&name, definition.resources.secrets_mb)?;
             if has_credentials { directory.mount_private_tmpfs(&name, PRIVATE_TMPFS_MB) } else { Ok(()) }
         });
         built.await.map_err(StartFailure::recoverable)?.map_err(|error| StartFailure::recoverable(error_chain(&error)))

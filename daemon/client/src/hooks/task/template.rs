@@ -17,11 +17,11 @@ use nomadd_model::Task;
 use tokio::sync::Mutex;
 
 use self::watcher::Watcher;
-use super::vault::Session;
+use super::vault::VaultSession;
 use crate::context::Context;
-use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{BackgroundTask, PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
-pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<Session>) -> Option<Box<dyn TaskHook>> {
+pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<VaultSession>) -> Option<Box<dyn TaskHook>> {
     if task.templates.is_empty() {
         return None;
     }
@@ -30,7 +30,7 @@ pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<Session>) 
 
 struct TemplateHook {
     context: Arc<Context>,
-    vault: Option<Session>,
+    vault: Option<VaultSession>,
     /// Lives across restarts, so that its subscriptions keep their data while no server responds.
     watcher: Option<Arc<Mutex<Watcher>>>,
     /// Holds the watcher's lock from `poststart` to `pre_kill` or the next `prestart`.
@@ -43,7 +43,7 @@ impl TaskHook for TemplateHook {
         "template"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
         self.background_watch = None;
         let watcher = match &self.watcher {
             Some(watcher) => watcher,
@@ -52,9 +52,9 @@ impl TaskHook for TemplateHook {
             }
         };
         let mut watcher = watcher.lock().await;
-        match start.origin {
-            TaskOrigin::Start => watcher.prepare_start().await?,
-            TaskOrigin::AlreadyRunning => watcher.resume_for_running_task().await,
+        match start.reason {
+            PrestartReason::Start => watcher.prepare_start().await?,
+            PrestartReason::AlreadyRunning => watcher.resume_for_running_task().await,
         }
         Ok(())
     }

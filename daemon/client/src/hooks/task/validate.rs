@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use crate::allocation::limits::{kill_signal, missing_cores_error};
 use crate::allocation::task::{Recoverability, StartStep};
 use crate::context::Context;
-use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 
 struct ValidateHook(Arc<Context>);
 
@@ -25,8 +25,8 @@ impl TaskHook for ValidateHook {
         false
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        if start.origin == TaskOrigin::AlreadyRunning {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        if start.reason == PrestartReason::AlreadyRunning {
             return Ok(());
         }
         let definition = task.definition();
@@ -43,8 +43,8 @@ impl TaskHook for ValidateHook {
                 return Err(StartFailure::new(StartStep::Validation, message, Recoverability::Fatal));
             }
         }
-        let assigned = task.alloc().assigned();
-        let resources = assigned.allocation.allocated_resources.tasks.get(task.name());
+        let assignment = task.alloc().assignment();
+        let resources = assignment.allocation.allocated_resources.tasks.get(task.name());
         resources
             .and_then(|task_resources| missing_cores_error(task_resources, &self.0.node()))
             .map_or(Ok(()), |error| Err(StartFailure::fatal(error)))

@@ -13,19 +13,19 @@ use nomadd_model::{Redacted, TaskEventKind, Vault as VaultBlock};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::secrets::SecretWatch;
-pub(super) use self::session::Session;
+pub(super) use self::session::VaultSession;
 use super::identity;
 use crate::hooks::retry::HookRetry;
-use crate::hooks::{BackgroundTask, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::hooks::{BackgroundTask, PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook, task_files};
 use crate::vault::{Lease, LeaseAction, VaultError};
 
-const PRIVATE_FILE: &str = "vault-token";
+const SAVED_TOKEN_FILE: &str = "vault-token";
 const TOKEN_FILE: &str = "secrets/vault_token";
 
 struct VaultHook {
     block: VaultBlock,
     /// Absent if the agent has no configuration for the Vault cluster that the block names.
-    session: Option<Session>,
+    session: Option<VaultSession>,
     renewal: Option<BackgroundTask>,
 }
 
@@ -34,7 +34,7 @@ struct VaultHook {
 struct Login {
     task: TaskHandle,
     block: VaultBlock,
-    session: Session,
+    session: VaultSession,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,7 +43,7 @@ struct VaultToken {
     lease: Lease,
 }
 
-pub(super) fn hook(block: Option<&VaultBlock>, session: Option<Session>) -> Option<Box<dyn TaskHook>> {
+pub(super) fn hook(block: Option<&VaultBlock>, session: Option<VaultSession>) -> Option<Box<dyn TaskHook>> {
     Some(Box::new(VaultHook { block: block?.clone(), session, renewal: None }))
 }
 
@@ -53,7 +53,7 @@ impl TaskHook for VaultHook {
         "vault"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
         let Some(session) = self.session.clone() else {
             let cluster = session::cluster_name(&self.block);
             return Err(StartFailure::fatal(format!(
@@ -62,13 +62,13 @@ impl TaskHook for VaultHook {
         };
         let login = Login { task: task.clone(), block: self.block.clone(), session };
         // The renewal loop replaces a renewable token. A token that is allowed to expire is replaced at the next start.
-        let saved: Option<VaultToken> = task_files::load_private(task, PRIVATE_FILE).await;
+        let saved: Option<VaultToken> = task_files::load_private(task, SAVED_TOKEN_FILE).await;
         if self.renewal.is_some() && saved.as_ref().is_none_or(|token| login.should_renew(token)) {
             return Ok(());
         }
-        let token = match start.origin {
-            TaskOrigin::AlreadyRunning => saved.inspect(|token| login.expose_token(token)),
-            TaskOrigin::Start => {
+        let token = match start.reason {
+            PrestartReason::AlreadyRunning => saved.inspect(|token| login.expose_token(token)),
+            PrestartReason::Start => {
                 let now = task.alloc().runtime().clock.now();
                 let token = match saved.filter(|token| !token.lease.is_expired(now)) {
                     Some(token) => token,
@@ -80,7 +80,7 @@ impl TaskHook for VaultHook {
                 Some(token)
             }
         };
-        self.renewal = Some(task.alloc().spawn(login.maintain(token)));
+        self.renewal = Some(task.alloc().spawn(login.keep_token_valid(token)));
         Ok(())
     }
 }
@@ -109,7 +109,7 @@ impl Login {
     }
 
     /// Renews the token, and logs in again when that is no longer possible.
-    async fn maintain(self, mut token: Option<VaultToken>) {
+    async fn keep_token_valid(self, mut token: Option<VaultToken>) {
         loop {
             if let Some(token) = token.take() {
                 if !self.should_renew(&token) || token.lease.next_action() == LeaseAction::Never {
@@ -149,7 +149,7 @@ impl Login {
                     Err(_) => return,
                 }
             };
-            task_files::save_private(&self.task, PRIVATE_FILE, &token).await;
+            task_files::save_private(&self.task, SAVED_TOKEN_FILE, &token).await;
         }
         if let LeaseAction::Replace(due_at) = token.lease.next_action() {
             tokio::time::sleep(due_at.since(clock.now()).to_std()).await;
@@ -157,7 +157,7 @@ impl Login {
     }
 
     async fn persist_and_expose_token(&self, token: &VaultToken) -> Result<(), String> {
-        task_files::save_private(&self.task, PRIVATE_FILE, token).await;
+        task_files::save_private(&self.task, SAVED_TOKEN_FILE, token).await;
         self.expose_token(token);
         if self.block.disable_file {
             return Ok(());

@@ -10,7 +10,7 @@ use nomadd_supervisor::container::{Access, Propagation};
 
 use crate::allocation::shared::job_and_group;
 use crate::environment::Environment;
-use crate::hooks::{MountedVolume, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::hooks::{MountedVolume, PrestartOutput, PrestartReason, StartFailure, TaskHandle, TaskHook};
 use crate::storage::{Storage, alloc_index};
 
 struct VolumesHook(Arc<Storage>);
@@ -25,9 +25,9 @@ impl TaskHook for VolumesHook {
         "volumes"
     }
 
-    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        let (alloc, assigned) = (task.alloc(), task.alloc().assigned());
-        let Some((_, group)) = job_and_group(&assigned).filter(|_| start.origin == TaskOrigin::Start) else {
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut PrestartOutput) -> Result<(), StartFailure> {
+        let (alloc, assignment) = (task.alloc(), task.alloc().assignment());
+        let Some((_, group)) = job_and_group(&assignment).filter(|_| start.reason == PrestartReason::Start) else {
             return Ok(());
         };
         let (definition, environment) = (task.definition(), task.environment());
@@ -36,7 +36,7 @@ impl TaskHook for VolumesHook {
             resolve_mounts(
                 &definition,
                 group,
-                &assigned.allocation.name,
+                &assignment.allocation.name,
                 &alloc.node().host_volumes,
                 &csi,
                 &environment,

@@ -11,7 +11,7 @@ use crate::testing::test_task_context;
 struct Fixture {
     config: Value,
     image: ImageConfig,
-    settings: DockerConfig,
+    plugin_config: DockerConfig,
     customize_task: Box<dyn Fn(&mut TaskContext)>,
 }
 
@@ -19,7 +19,7 @@ fn with_config(config: Value) -> Fixture {
     Fixture {
         config,
         image: ImageConfig::default(),
-        settings: DockerConfig::default(),
+        plugin_config: DockerConfig::default(),
         customize_task: Box::new(|_| ()),
     }
 }
@@ -33,14 +33,14 @@ impl Fixture {
         if self.config.get("command").is_none() && self.image.cmd.is_empty() {
             self.config["command"] = json!("/bin/true");
         }
-        let config = ConfigReader::interpolated("docker", &keys::KEYS, &self.config).unwrap();
+        let config = ConfigReader::from_interpolated("docker", &keys::KEYS, &self.config).unwrap();
         keys::reject_unsupported(&config).map_err(|error| error.to_string())?;
-        let store = Store::from_existing(&temp_dir);
+        let store = ImageStore::from_existing(&temp_dir);
         let mut task = test_task_context(Value::Null);
         (self.customize_task)(&mut task);
         let image_helper = Path::new("/no/helper");
         let inputs = SpecInputs {
-            plugin_config: &self.settings,
+            plugin_config: &self.plugin_config,
             store: &store,
             image_helper,
             config: &config,
@@ -111,8 +111,8 @@ fn container_is_confined_by_default() {
     let unconfined = unconfined.container();
     assert_eq!((unconfined.seccomp, unconfined.new_privileges), (Seccomp::Off, NewPrivileges::Allow));
     assert!(unconfined.capabilities.is_empty());
-    let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
-    let privileged = Fixture { settings, ..with_config(json!({"privileged": true})) }.container();
+    let plugin_config = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
+    let privileged = Fixture { plugin_config, ..with_config(json!({"privileged": true})) }.container();
     assert!(
         privileged.privileged == PrivilegeMode::Privileged
             && privileged.capabilities.len() == 41
@@ -155,7 +155,7 @@ fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
     assert!(index_of("/data") < index_of("/data/inner"));
     // In the test context the allocation directory is /, the shared directory /tmp and the task directory /usr.
     for (target, path) in [("/alloc", "tmp"), ("/local", "usr/local"), ("/secrets", "usr/secrets")] {
-        let source = Source::BindBeneath { directory: "/".into(), path: path.into() };
+        let source = ContainerMountSource::BindBeneath { directory: "/".into(), path: path.into() };
         assert_eq!(mounts[index_of(target)].source, source);
     }
 }
@@ -179,9 +179,11 @@ fn an_image_volume_cannot_name_a_host_path() {
     let volumes = volumes.map(str::to_owned).into();
     let image = ImageConfig { volumes, ..ImageConfig::default() };
     let volume_targets = |config: Value| {
-        let settings = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
-        let mounts = Fixture { image: image.clone(), settings, ..with_config(config) }.container().mounts;
-        let is_volume = |mount: &Mount| matches!(mount.source, Source::Bind { recursion: Recursion::NonRecursive, .. });
+        let plugin_config = DockerConfig { allow_privileged: true, ..DockerConfig::default() };
+        let mounts = Fixture { image: image.clone(), plugin_config, ..with_config(config) }.container().mounts;
+        let is_volume = |mount: &Mount| {
+            matches!(mount.source, ContainerMountSource::Bind { recursion: Recursion::NonRecursive, .. })
+        };
         mounts.into_iter().filter(is_volume).map(|mount| mount.target).collect::<Vec<_>>()
     };
     assert_eq!(volume_targets(json!({"readonly_rootfs": true})), [PathBuf::from("/data")]);
@@ -209,8 +211,8 @@ fn a_ulimit_that_raises_priority_needs_cap_sys_nice() {
     let with_rtprio = || with_config(json!({"ulimit": {"rtprio": "99"}}));
     let error = with_rtprio().build_spec().unwrap_err();
     assert!(error.contains("preempt all other processes, but the agent's allow_caps"), "{error}");
-    let settings = DockerConfig { allow_caps: ["CAP_SYS_NICE"].into(), ..DockerConfig::default() };
-    assert_eq!(Fixture { settings, ..with_rtprio() }.build_spec().unwrap().rlimits[0].hard, 99);
+    let plugin_config = DockerConfig { allow_caps: ["CAP_SYS_NICE"].into(), ..DockerConfig::default() };
+    assert_eq!(Fixture { plugin_config, ..with_rtprio() }.build_spec().unwrap().rlimits[0].hard, 99);
 }
 
 #[test]

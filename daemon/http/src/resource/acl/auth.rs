@@ -5,7 +5,7 @@ use nomadd_server::acl;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{WriteRequest, apply_path_id, object_id, to_json_without, wait_and_read};
+use super::{WriteRequest, apply_path_id, parse_object_id, to_json_without, wait_and_read};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
@@ -20,7 +20,7 @@ pub async fn list_methods(app: &App, req: ApiRequest) -> ApiResult {
             "CreateIndex": method.create_index, "ModifyIndex": method.modify_index,
         })
     });
-    response::for_read(&req, &meta, &stubs.collect::<Vec<_>>())
+    response::query_response(&req, &meta, &stubs.collect::<Vec<_>>())
 }
 
 /// `/v1/acl/auth-method` and `/v1/acl/auth-method/NAME`: create, read, update, delete.
@@ -30,7 +30,7 @@ pub async fn handle_method(app: &App, req: ApiRequest, name: Option<&str>) -> Ap
         let found = state
             .acl_auth_method(name)
             .ok_or_else(|| ApiError::not_found("ACL auth-method not found").with_meta(&meta))?;
-        return response::for_read(&req, &meta, &acl::redacted(found));
+        return response::query_response(&req, &meta, &acl::redacted_auth_method(found));
     }
     let request = WriteRequest::from_request(app, req).await?;
     if let Some(name) = name.filter(|_| request.is_delete()) {
@@ -42,14 +42,14 @@ pub async fn handle_method(app: &App, req: ApiRequest, name: Option<&str>) -> Ap
         return Err(ApiError::bad_request("ACL auth-method name does not match request path"));
     }
     let result = acl::put_auth_method(request.server, method).await;
-    request.respond(result.map(|(index, method)| (index, acl::redacted(&method)))).await
+    request.respond(result.map(|(index, method)| (index, acl::redacted_auth_method(&method)))).await
 }
 
 /// `GET /v1/acl/binding-rules`.
 pub async fn list_rules(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, state) = wait_and_read(app, &req, &[Table::AclBindingRules]).await?;
     let omitted_fields = ["BindName", "BindType", "CreateTime", "ModifyTime", "Selector"];
-    response::for_read(
+    response::query_response(
         &req,
         &meta,
         &state.acl_binding_rules().map(|rule| to_json_without(rule, &omitted_fields)).collect::<Vec<_>>(),
@@ -60,8 +60,8 @@ pub async fn list_rules(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn handle_rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiResult {
     if let Some(id) = id.filter(|_| req.is_get()) {
         let (meta, state) = wait_and_read(app, &req, &[Table::AclBindingRules]).await?;
-        let found = state.acl_binding_rule(object_id(id, "binding rule")?);
-        return response::for_read(
+        let found = state.acl_binding_rule(parse_object_id(id, "binding rule")?);
+        return response::query_response(
             &req,
             &meta,
             found.ok_or_else(|| ApiError::not_found("ACL binding rule not found").with_meta(&meta))?,
@@ -69,7 +69,7 @@ pub async fn handle_rule(app: &App, req: ApiRequest, id: Option<&str>) -> ApiRes
     }
     let request = WriteRequest::from_request(app, req).await?;
     if let Some(id) = id.filter(|_| request.is_delete()) {
-        let deleted = acl::delete_binding_rule(request.server, object_id(id, "binding rule")?).await;
+        let deleted = acl::delete_binding_rule(request.server, parse_object_id(id, "binding rule")?).await;
         return request.respond_with_index(deleted).await;
     }
     let mut rule: AclBindingRule = request.json()?;

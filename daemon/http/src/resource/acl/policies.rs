@@ -6,7 +6,7 @@ use nomadd_model::AclPolicy;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{WriteRequest, require_segment, to_json_without, wait_and_read};
+use super::{WriteRequest, require_path_segment, to_json_without, wait_and_read};
 use crate::app::App;
 use crate::authorize::denied;
 use crate::error::ApiError;
@@ -24,7 +24,11 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         policy.name.starts_with(req.parameter_or_empty("prefix"))
             && (req.authorization.acl.is_management() || caller_has_policy(&req, &policy.name))
     });
-    response::for_read(&req, &meta, &visible.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>())
+    response::query_response(
+        &req,
+        &meta,
+        &visible.map(|policy| to_json_without(policy, &["Rules"])).collect::<Vec<_>>(),
+    )
 }
 
 /// `GET /v1/acl/policy/self`: the policies of the caller's token or workload identity; all for a management token.
@@ -35,12 +39,12 @@ pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
     let (meta, _) = wait_and_read(app, &req, &[Table::AclPolicies]).await?;
     let stubs: Vec<_> =
         req.authorization.grant.policies.iter().map(|policy| to_json_without(policy, &["Rules"])).collect();
-    response::for_read(&req, &meta, &stubs)
+    response::query_response(&req, &meta, &stubs)
 }
 
 /// `/v1/acl/policy/NAME`: read, write, delete.
 pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
-    require_segment(Some(name), "Missing Policy Name")?;
+    require_path_segment(Some(name), "Missing Policy Name")?;
     if !req.is_get() {
         return write(WriteRequest::from_request(app, req).await?, name).await;
     }
@@ -51,7 +55,7 @@ pub async fn handle(app: &App, req: ApiRequest, name: &str) -> ApiResult {
     let policy = state.acl_policy(name).ok_or_else(|| ApiError::not_found("ACL policy not found").with_meta(&meta))?;
     let mut value = to_json_without(policy, &[]);
     value["RulesJSON"] = Policy::parse(&policy.rules).map(|parsed| parsed.to_json(&policy.rules)).unwrap_or_default();
-    response::for_read(&req, &meta, &value)
+    response::query_response(&req, &meta, &value)
 }
 
 async fn write(request: WriteRequest<'_>, name: &str) -> ApiResult {

@@ -1,7 +1,7 @@
 //! ACL tokens: bootstrap, list, read, write, one-time tokens, and what the caller's own token may do. A caller's
 //! `grant` is the policies and identity that its token resolved to.
 
-use nomadd_acl::{Capability, Level};
+use nomadd_acl::{AccessLevel, NamespaceCapability};
 use nomadd_model::{ANONYMOUS, AclToken, Redacted};
 use nomadd_server::acl;
 use nomadd_state::Table;
@@ -49,7 +49,7 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
         |token| to_json_without(token, &["ExpirationTTL"]),
     )?;
     meta.next_token = next_token;
-    response::for_read(&req, &meta, &page)
+    response::query_response(&req, &meta, &page)
 }
 
 /// `GET /v1/acl/token/self`.
@@ -67,12 +67,12 @@ pub async fn read_self(app: &App, req: ApiRequest) -> ApiResult {
         policies: vec![accessor],
         ..AclToken::default()
     };
-    response::for_read(&req, &meta, &anonymous)
+    response::query_response(&req, &meta, &anonymous)
 }
 
 /// `/v1/acl/token` and `/v1/acl/token/ACCESSOR`: create, read, update, delete.
 pub async fn handle(app: &App, req: ApiRequest, accessor: Option<&str>) -> ApiResult {
-    super::require_segment(accessor, "Missing Token Accessor")?;
+    super::require_path_segment(accessor, "Missing Token Accessor")?;
     if let Some(accessor) = accessor.filter(|_| req.is_get()) {
         if !req.authorization.acl.is_management() && req.authorization.grant.accessor_id != accessor {
             return Err(denied("a management token, or this token itself"));
@@ -80,7 +80,7 @@ pub async fn handle(app: &App, req: ApiRequest, accessor: Option<&str>) -> ApiRe
         let (meta, state) = wait_and_read(app, &req, TABLES).await?;
         let token =
             state.acl_token(accessor).ok_or_else(|| ApiError::not_found("ACL token not found").with_meta(&meta))?;
-        return response::for_read(&req, &meta, &acl::with_role_names(&state, token));
+        return response::query_response(&req, &meta, &acl::with_role_names(&state, token));
     }
     if !req.authorization.acl.is_management() {
         return Err(denied("a management token"));
@@ -122,23 +122,27 @@ pub async fn exchange_one_time(app: &App, req: ApiRequest) -> ApiResult {
 pub async fn capabilities(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
     let (acl, namespace) = (&req.authorization.acl, req.namespace());
-    let is_granted = |capability: &&Capability| match namespace.as_str() {
+    let is_granted = |capability: &&NamespaceCapability| match namespace.as_str() {
         "*" => acl.allows_in_any_namespace(**capability),
         namespace => acl.allows_namespace(namespace, **capability),
     };
-    let level = |allows: &dyn Fn(Level) -> bool| -> Value {
-        [Level::Write, Level::Read].into_iter().find(|level| allows(*level)).map_or("", Level::as_str).into()
+    let level = |allows: &dyn Fn(AccessLevel) -> bool| -> Value {
+        [AccessLevel::Write, AccessLevel::Read]
+            .into_iter()
+            .find(|level| allows(*level))
+            .map_or("", AccessLevel::as_str)
+            .into()
     };
     let body = json!({
         "Enabled": app.info.acl_enabled,
         "Management": acl.is_management(),
-        "Namespace": Capability::ALL.iter().filter(is_granted).collect::<Vec<_>>(),
+        "Namespace": NamespaceCapability::ALL.iter().filter(is_granted).collect::<Vec<_>>(),
         "Node": level(&|level| acl.allows_node(level)),
         "Agent": level(&|level| acl.allows_agent(level)),
         "Operator": level(&|level| acl.allows_operator(level)),
         "Plugin": level(&|level| acl.allows_plugin(level)),
         "Variables": level(&|level| {
-            if level == Level::Write { acl.allows_writing_any_variable(&namespace) } else { acl.allows_any_variable(&namespace) }
+            if level == AccessLevel::Write { acl.allows_writing_any_variable(&namespace) } else { acl.allows_any_variable(&namespace) }
         }),
     });
     response::json(&req, &body)

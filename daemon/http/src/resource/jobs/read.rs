@@ -14,7 +14,7 @@ use crate::request::ApiRequest;
 use crate::response::{self, ApiResult, QueryMeta};
 use crate::view;
 
-use super::super::allocations::requested_parts;
+use super::super::allocations::requested_stub_parts;
 
 /// `GET /v1/job/ID`. The serialized job is cached until it changes.
 pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
@@ -30,14 +30,14 @@ pub async fn read(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     .await?;
     let job = found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?;
     if req.flag("pretty")? {
-        return response::for_read_bytes(&meta, response::serialize_for_request(&req, &*job)?);
+        return response::query_response_from_body(&meta, response::serialize_for_request(&req, &*job)?);
     }
     let key = format!("job {namespace:?} {id}");
     let body = app.cache.get_or_build(&key, meta.index, || {
         let bytes = serde_json::to_vec(&*job).map_err(ApiError::internal)?;
         Ok::<_, ApiError>(CachedBody { bytes: bytes.into(), next_token: None })
     })?;
-    response::for_read_bytes(&meta, body.bytes)
+    response::query_response_from_body(&meta, body.bytes)
 }
 
 /// `GET /v1/job/ID/summary`.
@@ -47,16 +47,16 @@ pub async fn summary(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let (meta, found) = blocking::query(
         app,
         &req,
-        &[WatchKey::Summary(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
+        &[WatchKey::JobSummary(NamespacedKey::new(&namespace, &SharedStr::from(id)))],
         |state| {
             Ok(match state.job_summary(&namespace, id) {
                 Some(summary) => (summary.modify_index, Some(view::summary(summary))),
-                None => (state.table_index(Table::Summaries), None),
+                None => (state.table_index(Table::JobSummaries), None),
             })
         },
     )
     .await?;
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
+    response::query_response(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/scale`: each group's allocation counts and scaling events.
@@ -76,13 +76,13 @@ pub async fn scale_status(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         Ok((index, nomadd_server::jobs::scale_status(state, &namespace, id)))
     })
     .await?;
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
+    response::query_response(&req, &meta, &found.ok_or_else(|| ApiError::not_found("job not found").with_meta(&meta))?)
 }
 
 /// `GET /v1/job/ID/allocations`; `all=true` shows those of an earlier job of the same name, too.
 pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
-    let (namespace, all, parts) = (req.namespace(), req.flag("all")?, requested_parts(&req)?);
+    let (namespace, all, stub_parts) = (req.namespace(), req.flag("all")?, requested_stub_parts(&req)?);
     let (meta, stubs) = blocking::query(
         app,
         &req,
@@ -94,14 +94,14 @@ pub async fn allocations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
                 .filter(|allocation| {
                     all || create_index.is_none_or(|create_index| allocation.job_create_index == create_index)
                 })
-                .map(|allocation| view::allocation_stub(state, allocation, parts))
+                .map(|allocation| view::allocation_stub(state, allocation, stub_parts))
                 .collect();
             let index = stubs.iter().map(|allocation| allocation.modify_index).max();
             Ok((index.unwrap_or_else(|| state.table_index(Table::Allocations)), stubs))
         },
     )
     .await?;
-    response::for_read(&req, &meta, &stubs)
+    response::query_response(&req, &meta, &stubs)
 }
 
 /// `GET /v1/job/ID/evaluations`: the newest first.
@@ -121,7 +121,7 @@ pub async fn evaluations(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         },
     )
     .await?;
-    response::for_read(&req, &meta, &evaluations)
+    response::query_response(&req, &meta, &evaluations)
 }
 
 /// `GET /v1/job/ID/deployments`.
@@ -147,7 +147,7 @@ pub async fn deployments(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         },
     )
     .await?;
-    response::for_read(&req, &meta, &deployments)
+    response::query_response(&req, &meta, &deployments)
 }
 
 /// `GET /v1/job/ID/deployment`: the latest, or `null`.
@@ -166,7 +166,7 @@ pub async fn deployment(app: &App, req: ApiRequest, id: &str) -> ApiResult {
         },
     )
     .await?;
-    response::for_read(&req, &meta, &found.as_deref())
+    response::query_response(&req, &meta, &found.as_deref())
 }
 
 /// `GET /v1/job/ID/versions`, with diffs if requested.
@@ -174,7 +174,7 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
     let with_diffs = req.flag("diffs")?;
-    let diff_version: Option<u64> = req.number("diff_version")?;
+    let diff_version: Option<u64> = req.numeric_parameter("diff_version")?;
     let tag = req.parameter_or_empty("diff_tag").to_owned();
     let (meta, found) =
         blocking::query(app, &req, &[WatchKey::Job(NamespacedKey::new(&namespace, &SharedStr::from(id)))], |state| {
@@ -209,14 +209,14 @@ pub async fn versions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     } else {
         Vec::new()
     };
-    response::for_read_with_meta(&req, &meta, &JobVersionsResponse { diffs: differences, versions: found })
+    response::query_response_with_meta(&req, &meta, &JobVersionsResponse { diffs: differences, versions: found })
 }
 
 /// `GET /v1/job/ID/submission`.
 pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let namespace = req.namespace();
-    let version: Option<u64> = req.number("version")?;
+    let version: Option<u64> = req.numeric_parameter("version")?;
     let (meta, found) =
         blocking::query(app, &req, &[WatchKey::Job(NamespacedKey::new(&namespace, &SharedStr::from(id)))], |state| {
             let current = state.job(&namespace, id).map(|job| job.version);
@@ -235,12 +235,12 @@ pub async fn submission(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     value["JobModifyIndex"] = modify_index.into();
     value["Namespace"] = namespace.as_str().into();
     value["Version"] = version.into();
-    response::for_read(&req, &meta, &value)
+    response::query_response(&req, &meta, &value)
 }
 
 /// `GET /v1/job/ID/actions`.
 pub async fn actions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let (meta, _, job) = find(app, &req, id, &[Table::Jobs]).await?;
+    let (meta, _, job) = query_job(app, &req, id, &[Table::Jobs]).await?;
     let tasks = job.task_groups.iter().flat_map(|group| group.tasks.iter().map(move |task| (group, task)));
     let actions = tasks.flat_map(|(group, task)| {
         task.actions.iter().map(|action| JobAction {
@@ -251,16 +251,16 @@ pub async fn actions(app: &App, req: ApiRequest, id: &str) -> ApiResult {
             task_name: task.name.clone(),
         })
     });
-    response::for_read(&req, &meta, &actions.collect::<Vec<_>>())
+    response::query_response(&req, &meta, &actions.collect::<Vec<_>>())
 }
 
 /// `GET /v1/job/ID/dependencies` (not in Nomad): the state of each `depends_on` block.
 pub async fn dependencies(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    let (meta, state, job) = find(app, &req, id, &[Table::Jobs, Table::Allocations]).await?;
-    response::for_read(&req, &meta, &nomadd_scheduler::dependencies(&state, &job))
+    let (meta, state, job) = query_job(app, &req, id, &[Table::Jobs, Table::Allocations]).await?;
+    response::query_response(&req, &meta, &nomadd_scheduler::dependencies(&state, &job))
 }
 
-async fn find(
+async fn query_job(
     app: &App,
     req: &ApiRequest,
     id: &str,
@@ -282,7 +282,7 @@ pub async fn explain(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     let state = app.server()?.state();
     let Some(job) = state.job(&namespace, id) else { return Err(ApiError::not_found("job not found")) };
     app.check_region(req.parameter_or_empty("region"))?;
-    let explanations = nomadd_server::jobs::why(&state, job);
+    let explanations = nomadd_server::jobs::explain(&state, job);
     response::json(
         &req,
         &json!({ "JobID": id, "Namespace": namespace, "Status": job.status, "Explanations": explanations }),

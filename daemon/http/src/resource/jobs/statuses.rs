@@ -28,10 +28,11 @@ const TABLES: &[Table] = &[Table::Jobs, Table::Allocations, Table::Deployments];
 
 /// `/v1/jobs/statuses`.
 pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
-    if !req.is_get() && !req.is_put() {
+    if !req.is_get() && !req.is_put_or_post() {
         return Err(ApiError::method_not_allowed());
     }
-    let request: JobStatusesRequest = if req.is_put() { req.json_or_default().await? } else { Default::default() };
+    let request: JobStatusesRequest =
+        if req.is_put_or_post() { req.json_or_default().await? } else { Default::default() };
     let key = blocking::cache_key(&format!("statuses {request:?}"), req.authorization.cache_key, &req.parameters);
     let selector = Selector::from_request(&req, request)?;
     let pretty = req.flag("pretty")?;
@@ -46,15 +47,15 @@ pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
         meta.next_token = page.next_token;
         let format = Format::from_pretty(pretty);
         let body = list_stream::body(&app.runtime.tasks, state, page.jobs, format, move |state, key| {
-            Some(format.serialize_entry(&view::job_status(state, state.job(&key.namespace, &key.id)?)))
+            Some(format.serialize_entry(&view::job_statuses_entry(state, state.job(&key.namespace, &key.id)?)))
         });
-        return response::for_read_bytes(&meta, body);
+        return response::query_response_from_body(&meta, body);
     }
     let cache = Arc::clone(&app.cache);
     let cached = app.cache.scan_pool.run(move || {
         cache.get_or_build(&key, blocking::max_index(&state, TABLES), || {
             let jobs = page.jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id));
-            let statuses: Vec<Value> = jobs.map(|job| view::job_status(&state, job)).collect();
+            let statuses: Vec<Value> = jobs.map(|job| view::job_statuses_entry(&state, job)).collect();
             Ok::<_, ApiError>(CachedBody {
                 bytes: response::serialize(&statuses, pretty).map_err(ApiError::internal)?.into(),
                 next_token: page.next_token.clone(),
@@ -63,7 +64,7 @@ pub async fn statuses(app: &App, mut req: ApiRequest) -> ApiResult {
     });
     let cached = cached.await.map_err(ApiError::internal)??;
     meta.next_token = cached.next_token;
-    response::for_read_bytes(&meta, cached.bytes)
+    response::query_response_from_body(&meta, cached.bytes)
 }
 
 /// The parameters that select jobs.
@@ -75,7 +76,7 @@ struct Selector {
 
 /// The jobs on a page, and the index of their last change.
 #[derive(Clone, Debug)]
-pub struct Page {
+pub struct JobStatusPage {
     jobs: Arc<Vec<NamespacedKey>>,
     /// The token of the next page.
     next_token: Option<String>,
@@ -83,14 +84,14 @@ pub struct Page {
     jobs_table_index: u64,
     /// The index at which this set of jobs was first seen, or one of their allocations was first seen to be deleted.
     /// Deleted objects have no index of their own.
-    membership_index: u64,
+    set_change_index: u64,
     /// How many allocations they have.
     allocation_count: usize,
     /// The highest index of everything on the page.
     index: u64,
 }
 
-impl Cacheable for Page {
+impl Cacheable for JobStatusPage {
     fn size(&self) -> usize {
         self.jobs.len() * size_of::<NamespacedKey>()
     }
@@ -103,28 +104,28 @@ impl Selector {
     }
 
     /// Computes the page for a state. `previous` is the same page for another state.
-    fn compute_page(&self, state: &State, previous: Option<&Page>) -> Result<Page, ApiError> {
+    fn compute_page(&self, state: &State, previous: Option<&JobStatusPage>) -> Result<JobStatusPage, ApiError> {
         let jobs_table_index = state.table_index(Table::Jobs);
-        let (jobs, next_token, membership_index) = match previous {
+        let (jobs, next_token, set_change_index) = match previous {
             Some(previous) if previous.jobs_table_index == jobs_table_index => {
-                (Arc::clone(&previous.jobs), previous.next_token.clone(), previous.membership_index)
+                (Arc::clone(&previous.jobs), previous.next_token.clone(), previous.set_change_index)
             }
             _ => {
                 let (jobs, next_token) = self.select(state)?;
                 let unchanged = previous.filter(|previous| *previous.jobs == jobs);
                 // `previous` may have been computed from a newer state.
-                let membership_index =
-                    unchanged.map_or(jobs_table_index, |previous| previous.membership_index.min(jobs_table_index));
-                (Arc::new(jobs), next_token, membership_index)
+                let set_change_index =
+                    unchanged.map_or(jobs_table_index, |previous| previous.set_change_index.min(jobs_table_index));
+                (Arc::new(jobs), next_token, set_change_index)
             }
         };
         let allocation_count = jobs.iter().map(|key| state.allocations_by_job(&key.namespace, &key.id).count()).sum();
-        let membership_index = match previous {
+        let set_change_index = match previous {
             Some(previous) if previous.allocation_count > allocation_count => state.table_index(Table::Allocations),
-            _ => membership_index,
+            _ => set_change_index,
         };
-        let index = jobs.iter().map(|key| last_modify_index(state, key)).fold(membership_index, u64::max);
-        Ok(Page { jobs, next_token, jobs_table_index, membership_index, allocation_count, index })
+        let index = jobs.iter().map(|key| last_modify_index(state, key)).fold(set_change_index, u64::max);
+        Ok(JobStatusPage { jobs, next_token, jobs_table_index, set_change_index, allocation_count, index })
     }
 
     /// Returns the jobs of the page, and the token of the next one.
@@ -193,7 +194,7 @@ mod tests {
             upgrade: None,
             park_handle: None,
             authorization: crate::authorize::UNRESTRICTED.clone(),
-            rule: crate::route::Access::Management,
+            required_access: crate::route::Access::Management,
         };
         Selector::from_request(&req, JobStatusesRequest::default()).unwrap()
     }
@@ -261,7 +262,7 @@ mod tests {
     #[test]
     fn purging_a_job_shifts_the_page() {
         let (mut state, selector) = (state_with_jobs(&["a", "b", "c"]), selector("per_page=2"));
-        let ids = |page: &Page| page.jobs.iter().map(|key| key.id.as_str()).collect::<Vec<_>>().join(" ");
+        let ids = |page: &JobStatusPage| page.jobs.iter().map(|key| key.id.as_str()).collect::<Vec<_>>().join(" ");
         let first = selector.compute_page(&state, None).unwrap();
         assert_eq!((ids(&first).as_str(), first.next_token.as_deref()), ("c b", Some("2.default.a")));
         purge(&mut state, 9, "c");
@@ -286,7 +287,7 @@ mod tests {
         let stop = AllocationStop { id: ALLOCATION, desired_status: DesiredStatus::Stop, ..AllocationStop::default() };
         apply_plan(&mut state, 4, Plan { stops: vec![stop], ..Plan::default() });
         assert_eq!(state.allocation(ALLOCATION).unwrap().desired_status, DesiredStatus::Stop);
-        let statuses = view::job_status(&state, state.job("default", "web").unwrap());
+        let statuses = view::job_statuses_entry(&state, state.job("default", "web").unwrap());
         assert_eq!(statuses["Allocs"].as_array().map(Vec::len), Some(1), "{statuses}");
     }
 }

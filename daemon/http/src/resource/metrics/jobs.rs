@@ -7,7 +7,7 @@ use nomadd_model::{JobStatus, JobSummary, SharedStr};
 use nomadd_state::State;
 
 use super::gauges;
-use crate::app::{Gauge, Labels};
+use crate::app::{Gauge, MetricLabels};
 
 /// The maximum number of groups that get their own series. Each has seven, and more would overload a metrics store.
 const MAX_GROUPS: usize = 10_000;
@@ -27,7 +27,7 @@ pub(super) fn sample(state: &State) -> Vec<Gauge> {
         ("nomad.nomad.job_status.running", count(JobStatus::Running)),
         ("nomad.nomad.job_status.dead", count(JobStatus::Dead)),
     ];
-    let mut samples = Vec::from(gauges(&Labels::default(), by_status));
+    let mut samples = Vec::from(gauges(&MetricLabels::default(), by_status));
     let reported = state.jobs().filter(|job| is_reported(job.status, live_groups, dead_groups));
     let summaries = reported.filter_map(|job| state.job_summary(&job.namespace, &job.id));
     samples.extend(summaries.flat_map(|summary| group_gauges(summary)));

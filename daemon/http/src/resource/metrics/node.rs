@@ -9,7 +9,7 @@ use nomadd_state::{Capacity, ComparableResources};
 use tokio::time::Instant;
 
 use super::gauges;
-use crate::app::{App, Gauge, Labels};
+use crate::app::{App, Gauge, MetricLabels};
 
 /// The total timeout for collecting task usage. Tasks that miss it are reported on a later request.
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
     let labels = node_labels(&node);
     let mut samples = Vec::new();
     if app.info.node_metrics {
-        samples.extend(host_gauges(&client.stats().await, &labels));
+        samples.extend(host_gauges(&client.host_stats().await, &labels));
     }
     let deadline = Instant::now() + STATS_TIMEOUT;
     let [mut pending, mut running, mut terminal] = [0_u32; 3];
@@ -38,11 +38,11 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
             continue;
         }
         let resources = &allocation.allocated_resources;
-        let footprint = ComparableResources::from_resources(resources);
-        allocated.cpu_shares += footprint.cpu_shares;
-        allocated.memory_mb += footprint.memory_mb;
-        allocated.memory_max_mb += footprint.memory_max_mb;
-        allocated.disk_mb += footprint.disk_mb;
+        let comparable_resources = ComparableResources::from_resources(resources);
+        allocated.cpu_shares += comparable_resources.cpu_shares;
+        allocated.memory_mb += comparable_resources.memory_mb;
+        allocated.memory_max_mb += comparable_resources.memory_max_mb;
+        allocated.disk_mb += comparable_resources.disk_mb;
         if app.info.allocation_metrics
             && status == ClientStatus::Running
             && let Ok(Ok(usage)) = tokio::time::timeout_at(deadline, client.allocation_stats(allocation.id, None)).await
@@ -73,7 +73,7 @@ pub(super) async fn sample(app: &App, client: &Client) -> Vec<Gauge> {
 }
 
 /// The labels of all node gauges. Eligibility is missing because only servers know it.
-fn node_labels(node: &Node) -> Labels {
+fn node_labels(node: &Node) -> MetricLabels {
     let class = if node.node_class.is_empty() { "none".into() } else { node.node_class.clone() };
     Arc::new(vec![
         ("datacenter", node.datacenter.clone()),
@@ -85,11 +85,11 @@ fn node_labels(node: &Node) -> Labels {
 }
 
 /// Returns the labels with one more added.
-fn with_label(labels: &Labels, name: &'static str, value: &str) -> Labels {
+fn with_label(labels: &MetricLabels, name: &'static str, value: &str) -> MetricLabels {
     Arc::new(labels.iter().cloned().chain([(name, value.into())]).collect())
 }
 
-fn resource_gauges(capacity: &Capacity, allocated: &ComparableResources, labels: &Labels) -> [Gauge; 7] {
+fn resource_gauges(capacity: &Capacity, allocated: &ComparableResources, labels: &MetricLabels) -> [Gauge; 7] {
     gauges(
         labels,
         [
@@ -104,7 +104,7 @@ fn resource_gauges(capacity: &Capacity, allocated: &ComparableResources, labels:
     )
 }
 
-fn host_gauges(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
+fn host_gauges(stats: &HostStats, labels: &MetricLabels) -> Vec<Gauge> {
     let mut samples = Vec::from(gauges(labels, [("nomad.client.uptime", stats.uptime as f64)]));
     if let Some(memory) = &stats.memory {
         samples.extend(gauges(
@@ -146,7 +146,7 @@ fn host_gauges(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
 }
 
 /// A task's usage gauges. Memory includes only what this host measures.
-fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>, labels: &Labels) -> Vec<Gauge> {
+fn task_gauges(usage: &ResourceUsage, allocated: Option<&AllocatedTaskResources>, labels: &MetricLabels) -> Vec<Gauge> {
     let mut samples = Vec::new();
     if let Some(allocated) = allocated {
         samples.extend(gauges(
@@ -260,7 +260,7 @@ mod tests {
     fn allocated_resources_are_subtracted_from_unallocated() {
         let capacity = Capacity { cpu_shares: 1000, memory_mb: 512, ..Capacity::default() };
         let allocated = ComparableResources { cpu_shares: 100, memory_mb: 128, ..ComparableResources::default() };
-        let samples = resource_gauges(&capacity, &allocated, &Labels::default());
+        let samples = resource_gauges(&capacity, &allocated, &MetricLabels::default());
         assert_eq!(only_gauge(&samples, "nomad.client.allocated.cpu"), Some((100.0, "")));
         assert_eq!(only_gauge(&samples, "nomad.client.unallocated.memory"), Some((384.0, "")));
     }

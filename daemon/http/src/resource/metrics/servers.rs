@@ -3,14 +3,14 @@
 use nomadd_server::operator::ServerHealth;
 
 use super::gauges;
-use crate::app::{Gauge, Labels};
+use crate::app::{Gauge, MetricLabels};
 use crate::resource::operator::cluster_health;
 
 /// The autopilot gauges.
 pub(super) fn sample(servers: &[ServerHealth]) -> [Gauge; 2] {
     let (healthy, tolerance) = cluster_health(servers);
     gauges(
-        &Labels::default(),
+        &MetricLabels::default(),
         [
             ("nomad.nomad.autopilot.healthy", f64::from(u8::from(healthy))),
             ("nomad.nomad.autopilot.failure_tolerance", tolerance as f64),

@@ -21,9 +21,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes an archive and computes its digest. Clones write to the same file.
 #[derive(Clone)]
-pub struct Writer(Arc<Mutex<(File, Sha256)>>);
+pub struct DigestWriter(Arc<Mutex<(File, Sha256)>>);
 
-impl Writer {
+impl DigestWriter {
     /// The value of the Digest header.
     pub fn digest(&self) -> String {
         let sum = self.0.lock().unwrap_or_else(PoisonError::into_inner).1.clone().finalize();
@@ -31,7 +31,7 @@ impl Writer {
     }
 }
 
-impl Write for Writer {
+impl Write for DigestWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let written = inner.0.write(bytes)?;
@@ -44,10 +44,10 @@ impl Write for Writer {
 }
 
 /// Creates a temporary file, and returns a handle for reading and a writer that fills it.
-pub async fn create_temp_file(app: &App) -> Result<(File, Writer), ApiError> {
+pub async fn create_temp_file(app: &App) -> Result<(File, DigestWriter), ApiError> {
     let created = app.runtime.blocking_pool.run(|| {
         let file = tempfile::tempfile()?;
-        Ok::<_, std::io::Error>((file.try_clone()?, Writer(Arc::new(Mutex::new((file, Sha256::new()))))))
+        Ok::<_, std::io::Error>((file.try_clone()?, DigestWriter(Arc::new(Mutex::new((file, Sha256::new()))))))
     });
     created
         .await

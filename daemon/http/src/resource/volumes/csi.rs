@@ -1,17 +1,20 @@
 //! CSI volumes and their snapshots.
 
 use axum::http::Method;
-use nomadd_acl::Capability;
+use nomadd_acl::NamespaceCapability;
 use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolume, CSIVolumeListStub, CSIVolumesRequest, NodeId, SecretMap};
 use nomadd_server::volumes::{csi, snapshots as snapshot_endpoint};
 use nomadd_state::Table;
 
-use super::{force_from_query, is_listed, matches_parameter, require_delete, require_plugin};
+use super::{
+    matches_namespace_and_prefix, matches_parameter, node_confirmation_from_query, require_delete_method,
+    require_plugin_read,
+};
 use crate::app::App;
 use crate::error::ApiError;
 use crate::page::Paging;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::index_response;
+use crate::resource::namespaces::empty_write_response;
 use crate::response::{self, ApiResult};
 use crate::{blocking, ids};
 
@@ -23,7 +26,7 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
     blocking::list(app, &req, "csi-volumes", TABLES, |state| {
         let (plugins, node) = (state.csi_plugins(), req.parameter_or_empty("node_id"));
         let matching = state.csi_volumes().filter(|stored| {
-            is_listed(&req, &stored.volume.namespace, &stored.volume.id)
+            matches_namespace_and_prefix(&req, &stored.volume.namespace, &stored.volume.id)
                 && matches_parameter(&req, "plugin_id", &stored.volume.plugin_id)
                 && (node.is_empty() || stored.claims.iter().any(|claim| claim.node_id.to_string() == node))
         });
@@ -49,19 +52,23 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `/v1/volume/csi/ID`: read, register, deregister.
 pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return register(app, req).await;
     }
     let (server, namespace) = (app.server()?, req.namespace());
     if req.method == Method::DELETE {
-        return Ok(index_response(
-            csi::deregister(server, &app.caller(&req)?, &namespace, id, force_from_query(&req)?).await?,
+        return Ok(empty_write_response(
+            csi::deregister(server, &app.caller(&req)?, &namespace, id, node_confirmation_from_query(&req)?).await?,
         ));
     }
     req.require_get()?;
     let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
     let found = csi::read(server, &state, &namespace, id)?;
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
+    response::query_response(
+        &req,
+        &meta,
+        &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?,
+    )
 }
 
 pub(super) async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
@@ -72,7 +79,7 @@ pub(super) async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
     let stored =
         volumes.iter().filter_map(|volume| csi::read(server, &state, &volume.namespace, &volume.id).transpose());
     let volumes = stored.collect::<Result<_, _>>()?;
-    response::for_write_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
+    response::write_response_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
 }
 
 /// `PUT /v1/volume/csi/ID/create`.
@@ -80,38 +87,39 @@ pub async fn create(app: &App, mut req: ApiRequest, _id: &str) -> ApiResult {
     req.require_put()?;
     let volumes = read_volumes_body(&mut req).await?;
     let (index, volumes) = csi::create(app.server()?, &app.caller(&req)?, volumes).await?;
-    response::for_write_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
+    response::write_response_with_meta(&req, index, &CSIVolumesRequest { volumes, ..Default::default() })
 }
 
 /// `DELETE /v1/volume/csi/ID/delete`: deletes the data too.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    require_delete(&req)?;
-    require_plugin(&req)?;
-    Ok(index_response(
+    require_delete_method(&req)?;
+    require_plugin_read(&req)?;
+    Ok(empty_write_response(
         csi::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, secrets_from_header(&req)?).await?,
     ))
 }
 
 /// `DELETE /v1/volume/csi/ID/detach?node=ID`.
 pub async fn detach(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    require_delete(&req)?;
-    require_plugin(&req)?;
+    require_delete_method(&req)?;
+    require_plugin_read(&req)?;
     let node: NodeId = match req.parameter_or_empty("node") {
         "" => return Err(ApiError::bad_request("detach requires node ID")),
         node => ids::parse(node, "node")?,
     };
-    Ok(index_response(
-        csi::detach(app.server()?, &app.caller(&req)?, &req.namespace(), id, node, force_from_query(&req)?).await?,
+    Ok(empty_write_response(
+        csi::detach(app.server()?, &app.caller(&req)?, &req.namespace(), id, node, node_confirmation_from_query(&req)?)
+            .await?,
     ))
 }
 
 /// `GET /v1/volumes/external?plugin_id=ID`: the volumes that the storage provider has.
 pub async fn list_external(app: &App, req: ApiRequest) -> ApiResult {
     req.require_get()?;
-    require_plugin(&req)?;
+    require_plugin_read(&req)?;
     let (plugin, per_page, next_token) = (
         req.parameter_or_empty("plugin_id"),
-        req.number("per_page")?.unwrap_or(0),
+        req.numeric_parameter("per_page")?.unwrap_or(0),
         req.parameter_or_empty("next_token"),
     );
     let volumes =
@@ -121,25 +129,25 @@ pub async fn list_external(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `/v1/volumes/snapshot`: list, create, delete.
 pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
-    require_plugin(&req)?;
+    require_plugin_read(&req)?;
     let (server, caller, secrets) = (app.server()?, app.caller(&req)?, secrets_from_header(&req)?);
-    if req.is_put() {
+    if req.is_put_or_post() {
         let CSISnapshots { mut snapshots, .. } = req.json().await?;
         for snapshot in &mut snapshots {
             snapshot.secrets.extend(secrets.0.clone());
         }
         let created = snapshot_endpoint::create(server, &caller, &req.namespace(), snapshots).await?;
-        return response::for_write_with_meta(&req, server.state().index(), &created);
+        return response::write_response_with_meta(&req, server.state().index(), &created);
     }
     let plugin = req.parameter_or_empty("plugin_id");
     if req.method == Method::DELETE {
         let (id, plugin_id) = (req.parameter_or_empty("snapshot_id").to_owned(), plugin.to_owned());
         snapshot_endpoint::delete(server, &caller, CSISnapshot { id, plugin_id, secrets, ..Default::default() })
             .await?;
-        return Ok(index_response(server.state().index()));
+        return Ok(empty_write_response(server.state().index()));
     }
     req.require_get()?;
-    let per_page = req.number("per_page")?.unwrap_or(0);
+    let per_page = req.numeric_parameter("per_page")?.unwrap_or(0);
     let snapshot_list =
         snapshot_endpoint::list(server, &caller, plugin, secrets, per_page, req.parameter_or_empty("next_token"))
             .await?;
@@ -150,12 +158,12 @@ pub async fn snapshots(app: &App, mut req: ApiRequest) -> ApiResult {
 /// state is not the source.
 fn plugin_response(app: &App, req: &ApiRequest, body: &impl serde::Serialize) -> ApiResult {
     let server = app.server()?;
-    response::for_read(req, &response::QueryMeta::new(server, req, server.state().index()), body)
+    response::query_response(req, &response::QueryMeta::new(server, req, server.state().index()), body)
 }
 
 /// The volumes of a request, each with its namespace and with the secrets of the header.
 async fn read_volumes_body(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiError> {
-    require_plugin(req)?;
+    require_plugin_read(req)?;
     let secrets = secrets_from_header(req)?;
     let CSIVolumesRequest { mut volumes, .. } = req.json().await?;
     if volumes.is_empty() {
@@ -165,7 +173,7 @@ async fn read_volumes_body(req: &mut ApiRequest) -> Result<Vec<CSIVolume>, ApiEr
         if volume.namespace.is_empty() {
             volume.namespace = req.namespace().to_string();
         }
-        req.authorization.require(&volume.namespace, &[Capability::CsiWriteVolume])?;
+        req.authorization.require(&volume.namespace, &[NamespaceCapability::CsiWriteVolume])?;
         volume.secrets.extend(secrets.0.clone());
     }
     Ok(volumes)

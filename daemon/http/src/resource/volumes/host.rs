@@ -1,13 +1,13 @@
 //! Dynamic host volumes, and the claims that bind groups to sticky ones.
 
 use axum::http::Method;
-use nomadd_acl::Capability;
+use nomadd_acl::NamespaceCapability;
 use nomadd_model::{HostVolume, HostVolumeRequest, TaskGroupHostVolumeClaim};
 use nomadd_server::volumes::host;
 use nomadd_state::Table;
 use serde_json::json;
 
-use super::{force_from_query, is_listed, matches_parameter, require_delete};
+use super::{matches_namespace_and_prefix, matches_parameter, node_confirmation_from_query, require_delete_method};
 use crate::app::App;
 use crate::blocking;
 use crate::error::ApiError;
@@ -24,7 +24,9 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "host-volumes", TABLES, |state| {
         let matching = state.host_volumes().filter(|stored| {
-            [&stored.volume.id, &stored.volume.name].iter().any(|key| is_listed(&req, &stored.volume.namespace, key))
+            [&stored.volume.id, &stored.volume.name]
+                .iter()
+                .any(|key| matches_namespace_and_prefix(&req, &stored.volume.namespace, key))
                 && matches_parameter(&req, "node_id", &stored.volume.node_id)
                 && matches_parameter(&req, "node_pool", &stored.volume.node_pool)
         });
@@ -46,7 +48,7 @@ pub(super) async fn list(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `/v1/volume/host/ID`: read, register, delete.
 pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    if req.is_put() {
+    if req.is_put_or_post() {
         return register(app, req).await;
     }
     if req.method == Method::DELETE {
@@ -55,28 +57,34 @@ pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     req.require_get()?;
     let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
     let found = state.host_volume(&req.namespace(), id).map(|stored| state.host_volume_view(stored));
-    response::for_read(&req, &meta, &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?)
+    response::query_response(
+        &req,
+        &meta,
+        &found.ok_or_else(|| ApiError::not_found("volume not found").with_meta(&meta))?,
+    )
 }
 
 /// `PUT /v1/volume/host/create`.
 pub async fn create(app: &App, mut req: ApiRequest) -> ApiResult {
-    let volume = read_volume_body(&mut req, &[Capability::HostVolumeCreate]).await?;
+    let volume = read_volume_body(&mut req, &[NamespaceCapability::HostVolumeCreate]).await?;
     let (index, volume) = host::create(app.server()?, &app.caller(&req)?, volume).await?;
-    response::for_write_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
+    response::write_response_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `PUT /v1/volume/host/register`.
 pub async fn register(app: &App, mut req: ApiRequest) -> ApiResult {
-    let volume = read_volume_body(&mut req, &[Capability::HostVolumeRegister]).await?;
+    let volume = read_volume_body(&mut req, &[NamespaceCapability::HostVolumeRegister]).await?;
     let (index, volume) = host::register(app.server()?, &app.caller(&req)?, volume).await?;
-    response::for_write_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
+    response::write_response_with_index(&req, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `DELETE /v1/volume/host/ID/delete`.
 pub async fn delete(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    require_delete(&req)?;
-    let index = host::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, force_from_query(&req)?).await?;
-    response::for_write_with_index(&req, index, &json!({}))
+    require_delete_method(&req)?;
+    let index =
+        host::delete(app.server()?, &app.caller(&req)?, &req.namespace(), id, node_confirmation_from_query(&req)?)
+            .await?;
+    response::write_response_with_index(&req, index, &json!({}))
 }
 
 /// `GET /v1/volumes/claims`.
@@ -85,7 +93,7 @@ pub async fn claims(app: &App, req: ApiRequest) -> ApiResult {
     let paging = Paging::from_request(&req)?;
     blocking::list(app, &req, "volume-claims", &[Table::StickyClaims], |state| {
         let matching = state.sticky_claims().filter(|claim| {
-            is_listed(&req, &claim.namespace, &claim.id)
+            matches_namespace_and_prefix(&req, &claim.namespace, &claim.id)
                 && matches_parameter(&req, "job_id", &claim.job_id)
                 && matches_parameter(&req, "task_group", &claim.task_group_name)
                 && matches_parameter(&req, "volume_name", &claim.volume_name)
@@ -107,9 +115,9 @@ pub async fn claims(app: &App, req: ApiRequest) -> ApiResult {
 
 /// `DELETE /v1/volumes/claim/ID`.
 pub async fn delete_claim(app: &App, req: ApiRequest, id: &str) -> ApiResult {
-    require_delete(&req)?;
+    require_delete_method(&req)?;
     let index = host::delete_claim(app.server()?, &app.caller(&req)?, &req.namespace(), id).await?;
-    response::for_write_with_index(&req, index, &json!({}))
+    response::write_response_with_index(&req, index, &json!({}))
 }
 
 async fn read_volume_body(req: &mut ApiRequest, capabilities: AnyOfCapabilities) -> Result<HostVolume, ApiError> {

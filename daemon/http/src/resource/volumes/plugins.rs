@@ -8,7 +8,7 @@ use crate::app::App;
 use crate::blocking;
 use crate::error::ApiError;
 use crate::request::ApiRequest;
-use crate::resource::namespaces::index_response;
+use crate::resource::namespaces::empty_write_response;
 use crate::response::{self, ApiResult};
 
 const TABLES: &[Table] = &[Table::Nodes, Table::Jobs, Table::CsiVolumes];
@@ -32,13 +32,13 @@ pub async fn list(app: &App, req: ApiRequest) -> ApiResult {
 /// `/v1/plugin/csi/ID`: read, delete.
 pub async fn handle(app: &App, req: ApiRequest, id: &str) -> ApiResult {
     if req.method == Method::DELETE {
-        return Ok(index_response(csi::delete_plugin(app.server()?, &app.caller(&req)?, id).await?));
+        return Ok(empty_write_response(csi::delete_plugin(app.server()?, &app.caller(&req)?, id).await?));
     }
     req.require_get()?;
     let (meta, state) = blocking::wait_for_change(app, &req, TABLES).await?;
     let mut plugin = state.csi_plugin(id).ok_or_else(|| ApiError::not_found("plugin not found").with_meta(&meta))?;
-    plugin
-        .allocations
-        .retain(|allocation| req.authorization.allows(&allocation.namespace, &[nomadd_acl::Capability::ReadJob]));
-    response::for_read(&req, &meta, &plugin)
+    plugin.allocations.retain(|allocation| {
+        req.authorization.allows(&allocation.namespace, &[nomadd_acl::NamespaceCapability::ReadJob])
+    });
+    response::query_response(&req, &meta, &plugin)
 }

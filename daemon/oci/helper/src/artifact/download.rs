@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use nomadd_oci::artifact::{ArtifactEvent, ArtifactRequest};
-use nomadd_taskconfig::artifact::{Checksum, Format, Getter, HashValue, Mode, Source, percent_decode};
+use nomadd_taskconfig::artifact::{Checksum, ExpectedChecksum, Format, Getter, Mode, Source, percent_decode};
 use rustix::process::Signal;
 
 use super::transfer::{self, Transfer};
@@ -46,7 +46,7 @@ fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
     let config = &request.config;
     // git would inherit the memory limit, and needs more for large repositories.
     if source.getter != Getter::Git {
-        process::set_resource_limits().map_err(Failure::from_host_error)?;
+        process::set_resource_limits().map_err(Failure::from_local_error)?;
     }
     rustix::process::umask(rustix::fs::Mode::from(0o022));
     sandbox::restrict_for_download(config)?;
@@ -56,7 +56,7 @@ fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
         rustix::process::kill_current_process_group(Signal::KILL).unwrap_or_default();
     });
     let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::from_host_error)?;
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::from_local_error)?;
     let kind = runtime.block_on(async {
         match super::download_timeout(config, source.getter) {
             Some(timeout) => tokio::time::timeout(timeout.0, fetch(request, source))
@@ -86,7 +86,7 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<DownloadKin
         Some(Checksum::FileUrl(url)) => {
             let list = http::fetch_checksum_file(&client, url, request, source).await?;
             let missing = || Failure::recoverable(format!("its checksum file has no entry for {:?}", source.basename));
-            Some(HashValue::find_in_list(&list, &source.basename).ok_or_else(missing)?)
+            Some(ExpectedChecksum::find_in_list(&list, &source.basename).ok_or_else(missing)?)
         }
     };
     let mut transfer = Transfer::new(&request.config)?;
@@ -104,7 +104,7 @@ fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
     let disk_error = |error| disk_failure(&error);
     let mut path = PathBuf::from(if kind == DownloadKind::File { DOWNLOAD_FILE } else { EXTRACT_DIR });
     for pattern in &source.subdirectory {
-        let mut candidates = children(&path)
+        let mut candidates = directory_entries(&path)
             .filter(|child| child.file_name().is_some_and(|name| glob_matches(pattern, &name.to_string_lossy())));
         path = match (candidates.next(), candidates.next()) {
             (Some(only), None) => only,
@@ -120,7 +120,7 @@ fn move_to_result(source: &Source, kind: DownloadKind) -> Result<(), Failure> {
         };
     }
     while source.mode == Mode::File && is_directory(&path) {
-        let mut candidates = children(&path);
+        let mut candidates = directory_entries(&path);
         path = match (candidates.next(), candidates.next()) {
             (Some(only), None) => only,
             _ => {
@@ -165,7 +165,7 @@ fn is_directory(path: &Path) -> bool {
 }
 
 /// Lists a directory. A symbolic link has no children.
-pub fn children(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub fn directory_entries(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     is_directory(path)
         .then(|| fs::read_dir(path).ok())
         .flatten()

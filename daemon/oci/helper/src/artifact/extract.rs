@@ -18,7 +18,7 @@ use super::{disk_failure, transfer};
 use crate::archive::{Archive, EntryKind};
 use crate::process::Failure;
 use crate::space::{self, SpaceMonitor};
-use crate::unpack::{display_path, path_inside};
+use crate::unpack::{checked_entry_path, display_path};
 use crate::zstd::ZstdReader;
 
 /// The longest target of a link, in bytes.
@@ -49,7 +49,7 @@ pub fn extract(format: Format, config: &ArtifactConfig) -> Result<(), Failure> {
 
 /// The name of an entry as a relative path without `..`.
 pub fn entry_path(name: &[u8]) -> Result<PathBuf, Failure> {
-    Ok(path_inside(name, "artifact").map_err(Failure::recoverable)?.components().skip(1).collect())
+    Ok(checked_entry_path(name, "artifact").map_err(Failure::recoverable)?.components().skip(1).collect())
 }
 
 /// Fails if there are more files than the client allows.

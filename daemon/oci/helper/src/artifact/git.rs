@@ -15,7 +15,7 @@ use nomadd_taskconfig::artifact::Source;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 
-use super::download::{EXTRACT_DIR, children};
+use super::download::{EXTRACT_DIR, directory_entries};
 use super::transfer::{self, ProgressReporter};
 use super::{disk_failure, http};
 use crate::process::{Failure, excerpt};
@@ -125,7 +125,7 @@ fn size_of_clone() -> u64 {
     let (mut bytes, mut pending) = (0_u64, vec![PathBuf::from(EXTRACT_DIR)]);
     while let Some(path) = pending.pop() {
         bytes = bytes.saturating_add(path.symlink_metadata().map_or(0, |metadata| metadata.len()));
-        pending.extend(children(&path));
+        pending.extend(directory_entries(&path));
     }
     bytes
 }
@@ -148,7 +148,7 @@ impl Git {
                 output.drain(..output.len().saturating_sub(MAX_STDERR_BYTES));
             }
         }
-        let status = child.wait().await.map_err(Failure::from_host_error)?;
+        let status = child.wait().await.map_err(Failure::from_local_error)?;
         if status.success() {
             return Ok(());
         }

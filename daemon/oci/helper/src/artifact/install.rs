@@ -87,7 +87,7 @@ pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &
     if kind.is_symlink() {
         return Err(Failure::recoverable("the source selects a symbolic link; select its target instead"));
     }
-    inspect(staged, owner, config)?;
+    inspect_and_chown(staged, owner, config)?;
     let Destination { path, .. } = destination;
     let move_staged = || {
         if kind.is_dir() {
@@ -129,7 +129,7 @@ fn set_owner(file: impl std::os::fd::AsFd, owner: Owner) -> io::Result<()> {
 }
 
 /// Rejects escaping links and anything that only a compromised download process could create, and sets the owner.
-fn inspect(root: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
+fn inspect_and_chown(root: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
     let disk_error = |error: io::Error| disk_failure(&error);
     let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {

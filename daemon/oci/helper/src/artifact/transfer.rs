@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nomadd_oci::artifact::{ArtifactConfig, ArtifactEvent, ArtifactProgress};
-use nomadd_taskconfig::artifact::{Algorithm, HashValue};
+use nomadd_taskconfig::artifact::{Algorithm, ExpectedChecksum};
 use reqwest::Response;
 use sha2::digest::DynDigest;
 
@@ -94,15 +94,15 @@ impl Transfer {
 }
 
 /// Verifies a file's checksum.
-pub fn verify_checksum(path: &Path, sum: &HashValue) -> Result<(), Failure> {
+pub fn verify_checksum(path: &Path, sum: &ExpectedChecksum) -> Result<(), Failure> {
     let mut hasher: Box<dyn DynDigest> = match sum.algorithm {
         Algorithm::Md5 => Box::new(md5::Md5::default()),
         Algorithm::Sha1 => Box::new(sha1::Sha1::default()),
         Algorithm::Sha256 => Box::new(sha2::Sha256::default()),
         Algorithm::Sha512 => Box::new(sha2::Sha512::default()),
     };
-    let (mut file, mut buffer) = (File::open(path).map_err(Failure::from_host_error)?, vec![0; 256 << 10]);
-    while let read @ 1.. = file.read(&mut buffer).map_err(Failure::from_host_error)? {
+    let (mut file, mut buffer) = (File::open(path).map_err(Failure::from_local_error)?, vec![0; 256 << 10]);
+    while let read @ 1.. = file.read(&mut buffer).map_err(Failure::from_local_error)? {
         hasher.update(&buffer[..read]);
     }
     match to_hex(&hasher.finalize()) {

@@ -11,7 +11,7 @@ use nomadd_oci::rootfs::{self, LayerMode};
 use serde_json::json;
 
 use crate::build::{BuiltImage, GZIP_MEDIA_TYPE, LayerBuilder, build_image, gzip, single_layer_image};
-use crate::fake::{FakeRegistry, Response, blob_path};
+use crate::fake_registry::{FakeRegistry, Response, blob_path};
 use crate::support::{PullOptions, TestStore, error_message};
 
 /// A file outside the store that must not change.

@@ -63,7 +63,7 @@ async fn loaded_image_cannot_take_another_images_tag_or_digest() {
     let fixture = TestStore::new();
     let path = write_archive(&fixture, "oci-archive", "1");
     let manifest = fixture.load(&path, "redis:1").await.unwrap();
-    let find = |name: &str| fixture.store.find(&Reference::parse(name).unwrap(), &Platform::host()).unwrap();
+    let find = |name: &str| fixture.store.find_image(&Reference::parse(name).unwrap(), &Platform::host()).unwrap();
     assert_eq!(find("redis:1"), None, "a loaded image does not take the registry's tag");
     let by_digest = format!("redis@{manifest}");
     assert_eq!(find(&by_digest).map(|image| image.manifest), Some(manifest));
@@ -150,7 +150,7 @@ async fn unpacks_a_zstd_layer() {
     run("zstd", &["-q", "-o", zstd_path.to_str().unwrap(), tar_path.to_str().unwrap()]);
     let built_image =
         build_image(vec![fs::read(&zstd_path).unwrap()], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
-    let fake_registry = crate::fake::FakeRegistry::new();
+    let fake_registry = crate::fake_registry::FakeRegistry::new();
     let manifest = fixture.pull(&fake_registry.add_image("zstd", &built_image)).await.unwrap();
     let file = fixture.image(&manifest).layer_dirs[0].join("a");
     assert_eq!(fs::read(file).unwrap(), b"zstandard ".repeat(100_000));

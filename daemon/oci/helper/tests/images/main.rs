@@ -7,7 +7,7 @@
 mod artifacts;
 mod bench;
 mod build;
-mod fake;
+mod fake_registry;
 mod hostile;
 mod http_server;
 mod load;

@@ -10,7 +10,7 @@ use nomadd_oci::{Credentials, Digest, Platform, Secret};
 use serde_json::json;
 
 use crate::build::{BuiltImage, GZIP_MEDIA_TYPE, LayerBuilder, build_image, single_layer_image};
-use crate::fake::{FakeRegistry, Response, blob_path};
+use crate::fake_registry::{FakeRegistry, Response, blob_path};
 use crate::support::{PullOptions, TIMEOUT, TestStore, error_message, write_script};
 
 fn large_image() -> BuiltImage {

@@ -12,7 +12,7 @@ use nomadd_oci::{Digest, Progress};
 use serde_json::json;
 
 use crate::build::{GZIP_MEDIA_TYPE, LayerBuilder, build_image, single_layer_image};
-use crate::fake::FakeRegistry;
+use crate::fake_registry::FakeRegistry;
 use crate::support::{PullOptions, TIMEOUT, TestStore, describe_tree, error_message, run, write_script};
 
 /// A `docker-registry` process on a free loopback port.

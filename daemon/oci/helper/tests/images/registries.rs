@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::artifacts::TestAlloc;
 use crate::build::{BuiltImage, LayerBuilder, build_image, single_layer_image, write_layout};
-use crate::fake::{FakeRegistry, Response, blob_path};
+use crate::fake_registry::{FakeRegistry, Response, blob_path};
 use crate::http_server::{HttpServer, Request, reply};
 use crate::pull::LocalRegistry;
 use crate::support::{PullOptions, TestStore, error_message, run};
@@ -47,7 +47,7 @@ async fn self_signed_registry_works_with_certs_d_or_when_listed_as_insecure() {
     let name = registry.push(&write_layout(&path_of("layout"), &small_image(), "1"), "1", "image:1");
     let pull = |name: &str| {
         let mut options = PullOptions::new(name);
-        options.access.certs_dirs = vec![path_of("none"), path_of("certs.d")];
+        options.registry_access.certs_dirs = vec![path_of("none"), path_of("certs.d")];
         fixture.pull_with(options, |_| ())
     };
     let write_ca_file = |address: &str, text: &[u8]| {
@@ -66,7 +66,7 @@ async fn self_signed_registry_works_with_certs_d_or_when_listed_as_insecure() {
     let message = error_message(pull(&name.replace("127.0.0.1", "localhost")).await);
     assert!(message.contains("not valid for name"), "{message}");
     let mut options = PullOptions::new(&name);
-    options.access.insecure = vec![registry.address.clone()];
+    options.registry_access.insecure = vec![registry.address.clone()];
     fixture.pull_with(options, |_| ()).await.unwrap();
 
     let allocation = TestAlloc::new();
@@ -94,7 +94,7 @@ async fn client_certificate_is_read_from_certs_d() {
     fs::copy(path_of("ca.cert"), registry_certs.join("ca.crt")).unwrap();
     let pull = || {
         let mut options = PullOptions::new(format!("{}/image:1", registry.address));
-        options.access.certs_dirs = vec![path_of("certs.d")];
+        options.registry_access.certs_dirs = vec![path_of("certs.d")];
         fixture.pull_with(options, |_| ())
     };
     pull().await.expect_err("the registry requires a client certificate");
@@ -115,7 +115,7 @@ async fn mirrors_are_tried_in_order_without_task_credentials_before_the_registry
     });
     let pull = |name: &str, mirrors: Vec<String>| {
         let mut options = PullOptions::new(name);
-        (options.access.mirrors, options.credentials.task_auth) =
+        (options.registry_access.mirrors, options.credentials.task_auth) =
             (mirrors, Some(("me".into(), Secret("hunter2".into()))));
         fixture.pull_with(options, |_| ())
     };

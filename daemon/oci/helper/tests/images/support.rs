@@ -9,8 +9,8 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use nomadd_oci::store::GcPolicy;
-use nomadd_oci::wire::{RegistryAccess, Request};
-use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, PullError, Puller, Reference, Store};
+use nomadd_oci::wire::{RegistryConnectionSettings, Request};
+use nomadd_oci::{Credentials, Digest, Image, ImageStore, Limits, Platform, Progress, PullError, Puller, Reference};
 
 /// A timeout that no passing test reaches.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
@@ -18,7 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(300);
 /// A store in a temporary directory that is removed on drop.
 pub struct TestStore {
     pub temp_dir: tempfile::TempDir,
-    pub store: Store,
+    pub store: ImageStore,
     pub puller: Puller,
 }
 
@@ -26,7 +26,7 @@ pub struct TestStore {
 pub struct PullOptions {
     pub name: String,
     pub credentials: Credentials,
-    pub access: RegistryAccess,
+    pub registry_access: RegistryConnectionSettings,
     pub idle_timeout: Duration,
     pub limits: Limits,
     pub force_pull: bool,
@@ -38,7 +38,7 @@ impl PullOptions {
         Self {
             name: name.into(),
             credentials: Credentials::default(),
-            access: RegistryAccess::default(),
+            registry_access: RegistryConnectionSettings::default(),
             idle_timeout: Duration::from_secs(60),
             limits,
             force_pull: true,
@@ -60,7 +60,7 @@ impl TestStore {
 
     pub fn with_helper(temp_dir: tempfile::TempDir, store: &Path, image_helper: PathBuf) -> Self {
         assert!(rustix::process::geteuid().is_root(), "these tests unpack images: run them as root");
-        let store = Store::open(store).unwrap();
+        let store = ImageStore::open(store).unwrap();
         let puller = Puller::new(image_helper, store.clone());
         Self { temp_dir, store, puller }
     }
@@ -74,13 +74,13 @@ impl TestStore {
     }
 
     pub async fn pull_with(&self, options: PullOptions, progress: impl FnMut(Progress)) -> Result<Digest, PullError> {
-        let PullOptions { name, credentials, access, idle_timeout, limits, force_pull } = options;
+        let PullOptions { name, credentials, registry_access, idle_timeout, limits, force_pull } = options;
         let request = Request::Pull {
             store: self.store.root().to_owned(),
             reference: Reference::parse(&name).unwrap().to_string(),
             platform: Platform::host(),
             credentials,
-            access,
+            access: registry_access,
             idle_timeout_ms: idle_timeout.as_millis() as u64,
             limits,
         };

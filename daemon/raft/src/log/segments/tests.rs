@@ -12,11 +12,11 @@ fn open(temp_dir: &TempDir) -> Result<(Segments, LogContents), LogError> {
     Segments::open(disk, &temp_dir.0, 7, SEGMENT_BYTES)
 }
 
-fn entry(index: u64, size: usize) -> Change {
+fn entry(index: u64, size: usize) -> LogChange {
     let stored = bytes::Bytes::from(vec![index as u8; size]);
     let entry =
-        Entry { log_id: log_id(1, index), payload: openraft::EntryPayload::Normal(Proposal::from_stored(stored)) };
-    Change::Entry(record::encode_entry(&entry).unwrap())
+        Entry { log_id: log_id(1, index), payload: openraft::EntryPayload::Normal(Proposal::from_encoded(stored)) };
+    LogChange::Entry(record::encode_entry(&entry).unwrap())
 }
 
 /// Writes entries 0, 1-3 and 4-5 in three batches. Returns the file and the end offset of each batch.
@@ -25,7 +25,7 @@ fn write_three_batches(temp_dir: &TempDir) -> (PathBuf, Vec<u64>) {
     assert!(contents.last().is_none() && contents.vote.is_none());
     let mut batch_ends = vec![log.end_offset];
     for batch in [0..1, 1..4, 4..6] {
-        let changes: Vec<Change> = batch.map(|index| entry(index, 50)).collect();
+        let changes: Vec<LogChange> = batch.map(|index| entry(index, 50)).collect();
         assert_eq!(log.write(&changes).unwrap().len(), changes.len());
         batch_ends.push(log.end_offset);
     }
@@ -96,7 +96,7 @@ fn segments_roll_over_and_a_missing_or_truncated_one_is_reported() {
     let temp_dir = TempDir::new("rolled");
     let (mut log, _) = open(&temp_dir).unwrap();
     let vote = Vote::new_committed(3, crate::membership::ServerId(nomadd_model::NodeId([5; 16])));
-    log.write(&[Change::Vote(vote), Change::Committed(log_id(1, 0))]).unwrap();
+    log.write(&[LogChange::Vote(vote), LogChange::Committed(log_id(1, 0))]).unwrap();
     for index in 0..60 {
         log.write(&[entry(index, 500)]).unwrap();
     }
@@ -164,7 +164,8 @@ fn truncated_entries_are_replaced_by_new_ones() {
     let temp_dir = TempDir::new("truncated");
     let (mut log, _) = open(&temp_dir).unwrap();
     log.write(&(0..10).map(|index| entry(index, 20)).collect::<Vec<_>>()).unwrap();
-    log.write(&[Change::Truncate { retained_count: 4, last: Some(log_id(1, 3)) }, entry(4, 30), entry(5, 30)]).unwrap();
+    log.write(&[LogChange::Truncate { retained_count: 4, last: Some(log_id(1, 3)) }, entry(4, 30), entry(5, 30)])
+        .unwrap();
     drop(log);
     let (_, contents) = open(&temp_dir).unwrap();
     assert_eq!((last_index(&contents), contents.positions.len()), (Some(5), 6));
@@ -179,7 +180,7 @@ fn replays_a_truncation_into_deleted_segments() {
     }
     let newest = log.newest_number();
     // The truncation reaches into older segments, and new entries follow in the newest.
-    log.write(&[Change::Truncate { retained_count: 9, last: Some(log_id(1, 8)) }]).unwrap();
+    log.write(&[LogChange::Truncate { retained_count: 9, last: Some(log_id(1, 8)) }]).unwrap();
     for index in 9..40 {
         log.write(&[entry(index, 500)]).unwrap();
     }
@@ -187,7 +188,7 @@ fn replays_a_truncation_into_deleted_segments() {
     assert_eq!(log.remove_through(18).unwrap(), newest);
     drop(log);
     let (_, contents) = open(&temp_dir).unwrap();
-    assert_eq!((contents.previous, last_index(&contents)), (Some(log_id(1, 8)), Some(39)));
+    assert_eq!((contents.before_first, last_index(&contents)), (Some(log_id(1, 8)), Some(39)));
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn reset_after_a_snapshot_drops_earlier_entries() {
     log.write(&[entry(101, 5)]).unwrap();
     drop(log);
     let (log, contents) = open(&temp_dir).unwrap();
-    assert_eq!((contents.previous, last_index(&contents)), (Some(log_id(2, 100)), Some(101)));
+    assert_eq!((contents.before_first, last_index(&contents)), (Some(log_id(2, 100)), Some(101)));
     assert_eq!(log.files().len(), 1);
 }
 

@@ -9,8 +9,8 @@ pub const MAX_PAYLOAD_BYTES: usize = 16 << 10;
 
 /// Meta becomes environment variables, and Linux refuses to execute a process with a variable of 128 KiB.
 const MAX_META_BYTES: usize = 120 << 10;
-const MAX_PREFIX_BYTES: usize = 128;
-const MAX_TOKEN_BYTES: usize = 1024;
+const MAX_ID_PREFIX_BYTES: usize = 128;
+const MAX_IDEMPOTENCY_TOKEN_BYTES: usize = 1024;
 
 /// The reason why a dispatch is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,16 +37,16 @@ pub(super) enum DispatchError {
     ControlInMeta(String),
     #[error("dispatch job priority must be between [1, {0}]")]
     InvalidPriority(i64),
-    #[error("the ID prefix must have at most {MAX_PREFIX_BYTES} bytes, and no space or control character")]
+    #[error("the ID prefix must have at most {MAX_ID_PREFIX_BYTES} bytes, and no space or control character")]
     InvalidPrefix,
-    #[error("the idempotency token must have at most {MAX_TOKEN_BYTES} bytes")]
+    #[error("the idempotency token must have at most {MAX_IDEMPOTENCY_TOKEN_BYTES} bytes")]
     TokenTooLong,
 }
 
 pub(super) fn check(
     parent: &Job,
     request: &JobDispatchRequest,
-    token: &str,
+    idempotency_token: &str,
     max_priority: i64,
 ) -> Result<(), DispatchError> {
     let Some(config) = parent.parameterized_job.as_ref().filter(|_| !parent.dispatched) else {
@@ -88,10 +88,10 @@ pub(super) fn check(
         return Err(DispatchError::InvalidPriority(max_priority));
     }
     let prefix = &request.id_prefix_template;
-    if prefix.len() > MAX_PREFIX_BYTES || prefix.contains(|c: char| c.is_whitespace() || c.is_control()) {
+    if prefix.len() > MAX_ID_PREFIX_BYTES || prefix.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Err(DispatchError::InvalidPrefix);
     }
-    if token.len() > MAX_TOKEN_BYTES {
+    if idempotency_token.len() > MAX_IDEMPOTENCY_TOKEN_BYTES {
         return Err(DispatchError::TokenTooLong);
     }
     Ok(())

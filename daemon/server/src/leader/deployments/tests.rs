@@ -116,16 +116,16 @@ impl Fixture {
         self.apply(second, Command::PlanResults(PlanResults { plans: vec![plan], ..Default::default() }));
     }
 
-    fn decide(&self, seen_index: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
+    fn decide(&self, seen_index: HandledHealthIndex, second: i64) -> (Vec<Decision>, HandledHealthIndex, Option<Time>) {
         self.decide_as_leader_since(0, seen_index, second)
     }
 
     fn decide_as_leader_since(
         &self,
         since: i64,
-        seen_index: SeenIndex,
+        seen_index: HandledHealthIndex,
         second: i64,
-    ) -> (Vec<Decision>, SeenIndex, Option<Time>) {
+    ) -> (Vec<Decision>, HandledHealthIndex, Option<Time>) {
         decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen_index, time_at(since), time_at(second))
     }
 }
@@ -205,7 +205,10 @@ fn a_large_deployment_is_examined_less_often() {
         let group = DeploymentState { placed_allocs, ..Default::default() };
         Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() }
     };
-    assert_eq!([0, 3, 100_000].map(|count| throttle(&placed(count)).as_nanos()), [0, 3_000_000, 1_000_000_000]);
+    assert_eq!(
+        [0, 3, 100_000].map(|count| min_pass_interval(&placed(count)).as_nanos()),
+        [0, 3_000_000, 1_000_000_000]
+    );
 }
 
 #[test]
@@ -309,7 +312,7 @@ async fn the_watcher_holds_no_old_state_snapshot() {
 fn a_rollout_in_progress_is_examined_promptly() {
     let interval = |placed_allocs, healthy_allocs| {
         let group = DeploymentState { placed_allocs, healthy_allocs, desired_total: 1000, ..Default::default() };
-        throttle(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
+        min_pass_interval(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
     };
     assert!(interval(950, 900) < Duration::from_millis(25));
     assert_eq!(interval(1000, 500), MAX_THROTTLE, "nothing is placed until the last health result");

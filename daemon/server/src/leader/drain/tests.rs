@@ -416,20 +416,24 @@ fn a_stopped_job_is_left_to_the_scheduler_and_a_changed_drain_is_not_completed()
 fn the_loop_tracks_only_draining_nodes_and_wakes_on_relevant_events() {
     let mut fixture = Fixture::new(2);
     let mut drainer = DrainerState::new(&fixture.state, time_at(1));
-    drainer.due = None;
+    drainer.next_pass_at = None;
     let event = |subject| Event { kind: nomadd_state::EventKind::NodeEvent, subject, payload: None };
-    drainer.apply_events(&fixture.state, &[event(Subject::Allocation(AllocationId([1; 16])))], time_at(2));
-    assert_eq!(drainer.due, None, "no node is draining");
+    drainer.apply_events(&fixture.state, &[event(EventSubject::Allocation(AllocationId([1; 16])))], time_at(2));
+    assert_eq!(drainer.next_pass_at, None, "no node is draining");
     fixture.drain(2, with_deadline(60));
-    drainer.apply_events(&fixture.state, &[event(Subject::Node(node(2))), event(Subject::Node(node(1)))], time_at(2));
-    assert_eq!((drainer.draining.clone(), drainer.due), ([node(2)].into(), Some(time_at(2))));
-    for subject in [Subject::Allocation(AllocationId([1; 16])), Subject::Deployment(DeploymentId([1; 16]))] {
-        drainer.due = None;
+    drainer.apply_events(
+        &fixture.state,
+        &[event(EventSubject::Node(node(2))), event(EventSubject::Node(node(1)))],
+        time_at(2),
+    );
+    assert_eq!((drainer.draining.clone(), drainer.next_pass_at), ([node(2)].into(), Some(time_at(2))));
+    for subject in [EventSubject::Allocation(AllocationId([1; 16])), EventSubject::Deployment(DeploymentId([1; 16]))] {
+        drainer.next_pass_at = None;
         drainer.apply_events(&fixture.state, &[event(subject)], time_at(3));
-        assert_eq!(drainer.due, Some(time_at(3).plus(DEBOUNCE)));
+        assert_eq!(drainer.next_pass_at, Some(time_at(3).plus(DEBOUNCE)));
     }
     fixture.apply(Command::NodeDrain(NodeDrainSet { id: node(2), ..NodeDrainSet::default() }));
-    drainer.apply_events(&fixture.state, &[event(Subject::Node(node(2)))], time_at(4));
+    drainer.apply_events(&fixture.state, &[event(EventSubject::Node(node(2)))], time_at(4));
     assert!(drainer.draining.is_empty());
 }
 
@@ -441,7 +445,7 @@ fn node_evaluations_include_purged_jobs_with_allocations_there() {
     let (namespace, id) = ("default".into(), "web".into());
     fixture.apply(Command::JobDeregister(JobDeregister { namespace, id, purge: true, ..JobDeregister::default() }));
     let evaluations =
-        evaluation::for_node(&fixture.state, fixture.state.node(node(1)).unwrap(), &RandomSource::from_seed(1));
+        evaluation::new_for_node(&fixture.state, fixture.state.node(node(1)).unwrap(), &RandomSource::from_seed(1));
     assert_eq!(evaluations.iter().map(|eval| eval.job_id.as_str()).collect::<Vec<_>>(), ["web"]);
 }
 

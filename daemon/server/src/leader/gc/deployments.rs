@@ -4,7 +4,7 @@ use nomadd_model::{Deployment, DeploymentStatus};
 use nomadd_scheduler::reconcile::classify::is_terminal;
 use nomadd_state::{Command, DeploymentDelete, State};
 
-use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
+use super::{Cutoffs, MAX_DELETES_PER_COMMAND};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     let collectable = state.deployments().filter(|deployment| {
@@ -14,7 +14,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
             && state.allocations_by_deployment(deployment.id).all(|allocation| is_terminal(allocation))
     });
     let ids: Vec<_> = collectable.map(|deployment| deployment.id).collect();
-    ids.chunks(MAX_DELETES_PER_ENTRY)
+    ids.chunks(MAX_DELETES_PER_COMMAND)
         .map(|chunk| Command::DeploymentDelete(DeploymentDelete { ids: chunk.to_vec() }))
         .collect()
 }

@@ -4,10 +4,10 @@ use nomadd_model::{
     Allocation, AllocationId, ClientStatus, DesiredStatus, Duration, Evaluation, EvaluationId, Job, JobType, Time,
 };
 use nomadd_scheduler::reconcile::classify::{awaits_successor, has_completed, has_successor};
-use nomadd_scheduler::reconcile::names::allocation_index;
+use nomadd_scheduler::reconcile::names::allocation_name_index;
 use nomadd_state::{Command, EvaluationDelete, State};
 
-use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
+use super::{Cutoffs, MAX_DELETES_PER_COMMAND};
 use crate::reschedule;
 
 /// An ephemeral disk is inherited through at most this many successors (replacement allocations) that never started.
@@ -22,7 +22,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
         let kind: JobType = evaluation.kind.parse().unwrap_or_default();
         let cutoff = if kind == JobType::Batch { cutoffs.batch_evaluations } else { cutoffs.evaluations };
         let job = state.job(&evaluation.namespace, &evaluation.job_id).map(AsRef::as_ref);
-        let collectable = is_collectable(evaluation, cutoff);
+        let collectable = is_evaluation_collectable(evaluation, cutoff);
         if !collectable {
             continue;
         }
@@ -75,17 +75,17 @@ impl Garbage {
     pub(super) fn into_commands(self) -> Vec<Command> {
         let allocations = self
             .allocations
-            .chunks(MAX_DELETES_PER_ENTRY)
+            .chunks(MAX_DELETES_PER_COMMAND)
             .map(|chunk| EvaluationDelete { allocations: chunk.to_vec(), ..EvaluationDelete::default() });
         let evaluations = self
             .evaluations
-            .chunks(MAX_DELETES_PER_ENTRY)
+            .chunks(MAX_DELETES_PER_COMMAND)
             .map(|chunk| EvaluationDelete { evaluations: chunk.to_vec(), ..EvaluationDelete::default() });
         allocations.chain(evaluations).map(Command::EvaluationDelete).collect()
     }
 }
 
-pub(super) fn is_collectable(evaluation: &Evaluation, cutoff: Time) -> bool {
+pub(super) fn is_evaluation_collectable(evaluation: &Evaluation, cutoff: Time) -> bool {
     evaluation.status.is_terminal() && evaluation.modify_time <= cutoff.0
 }
 
@@ -128,7 +128,7 @@ pub(super) fn is_allocation_collectable(
 /// when servers delete the allocation. Intermediate successors may have ended before they received the disk.
 fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> bool {
     let inherits = job.group(&allocation.task_group).is_some_and(|group| {
-        let is_within_count = i64::try_from(allocation_index(allocation)).is_ok_and(|index| index < group.count);
+        let is_within_count = i64::try_from(allocation_name_index(allocation)).is_ok_and(|index| index < group.count);
         is_within_count && group.ephemeral_disk.is_sticky_or_migrated()
     });
     let next = |chain_member: &&Allocation| state.allocation(chain_member.next_allocation).map(AsRef::as_ref);

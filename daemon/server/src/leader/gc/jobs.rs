@@ -1,10 +1,10 @@
 //! Collects dead jobs with their evaluations and allocations.
 
 use nomadd_model::Job;
-use nomadd_state::{Command, JobDelete, JobDeletion, NamespacedKey, State, is_parent, job_is_finished};
+use nomadd_state::{Command, JobDelete, JobToDelete, NamespacedKey, State, is_parent_job, job_is_finished};
 
-use super::evaluations::{Garbage, is_allocation_collectable, is_collectable};
-use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
+use super::evaluations::{Garbage, is_allocation_collectable, is_evaluation_collectable};
+use super::{Cutoffs, MAX_DELETES_PER_COMMAND};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     let (mut garbage, mut jobs) = (Garbage::default(), Vec::new());
@@ -15,11 +15,11 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
             garbage.allocations.truncate(previous_lengths.1);
             continue;
         }
-        jobs.push(JobDeletion { key: NamespacedKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
+        jobs.push(JobToDelete { key: NamespacedKey::new(&job.namespace, &job.id), modify_index: job.modify_index });
     }
     // Delete in chunks, or collecting ten thousand jobs would write one enormous Raft log entry.
     let deletions =
-        jobs.chunks(MAX_DELETES_PER_ENTRY).map(|chunk| Command::JobDelete(JobDelete { jobs: chunk.to_vec() }));
+        jobs.chunks(MAX_DELETES_PER_COMMAND).map(|chunk| Command::JobDelete(JobDelete { jobs: chunk.to_vec() }));
     // Delete jobs first: evaluating a job whose results are gone would run its work again.
     deletions.chain(garbage.into_commands()).collect()
 }
@@ -40,13 +40,13 @@ pub(super) fn retain_objects_of_deleted_jobs(state: &State, mut command: Command
 }
 
 fn is_expired(job: &Job, cutoffs: &Cutoffs) -> bool {
-    job_is_finished(job) && (!is_parent(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
+    job_is_finished(job) && (!is_parent_job(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
 }
 
 /// Adds all evaluations and allocations of a job. Returns false if any of them is not collectable.
 fn add_job_objects(state: &State, job: &Job, cutoffs: &Cutoffs, garbage: &mut Garbage) -> bool {
     for evaluation in state.evaluations_by_job(&job.namespace, &job.id) {
-        if !is_collectable(evaluation, cutoffs.jobs) {
+        if !is_evaluation_collectable(evaluation, cutoffs.jobs) {
             return false;
         }
         garbage.evaluations.push(evaluation.id);

@@ -3,7 +3,7 @@
 use nomadd_model::NodeStatus;
 use nomadd_state::{Command, NodeDeregister, State};
 
-use super::{Cutoffs, MAX_DELETES_PER_ENTRY};
+use super::{Cutoffs, MAX_DELETES_PER_COMMAND};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     // A node's status timestamp is in seconds.
@@ -16,7 +16,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
                 .all(|allocation| allocation.client_status.is_terminal() || allocation.desired_status.is_terminal())
     });
     let ids: Vec<_> = collectable.map(|node| node.id).collect();
-    ids.chunks(MAX_DELETES_PER_ENTRY)
+    ids.chunks(MAX_DELETES_PER_COMMAND)
         .map(|chunk| Command::NodeDeregister(NodeDeregister { ids: chunk.to_vec(), ..NodeDeregister::default() }))
         .collect()
 }

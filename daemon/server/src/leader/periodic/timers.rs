@@ -35,7 +35,7 @@ impl Timers {
         }
         self.remove(&key);
         let next = job.periodic.as_ref().and_then(|config| {
-            nomadd_cron::next_time(config, after)
+            nomadd_cron::next_launch_time(config, after)
                 .inspect_err(|error| tracing::error!(job = %job.id, %error, "a periodic job cannot be launched"))
                 .ok()?
         });

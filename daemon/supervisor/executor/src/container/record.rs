@@ -1,4 +1,4 @@
-//! Encodes a container specification in a `Record`, a list of `key value` lines: one line per item, with fields
+//! Encodes a container specification in a `KeyValueRecord`, a list of `key value` lines: one line per item, with fields
 //! separated by NUL, which no path or name contains.
 
 use std::ffi::OsString;
@@ -6,10 +6,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use super::{
-    Access, BpfInstruction, ContainerSpec, ContainerUser, DevSetup, Device, Init, Mount, MountFlags, NamespaceMode,
-    Namespaces, Network, NewPrivileges, PrivilegeMode, Propagation, Recursion, RootSwitch, Seccomp, Source, Streams,
+    Access, BpfInstruction, ContainerMountSource, ContainerSpec, ContainerUser, DevSetup, Device, Init, Mount,
+    MountFlags, NamespaceMode, Namespaces, Network, NewPrivileges, PrivilegeMode, Propagation, Recursion, RootSwitch,
+    Seccomp, StdioMode,
 };
-use crate::record::{Record, RecordError};
+use crate::record::{KeyValueRecord, RecordError};
 
 /// The key that is present only for a dynamic user, an ID that is reserved for one running task.
 const DYNAMIC_USER: &str = "container_user_own";
@@ -22,8 +23,8 @@ const PROPAGATION: [(Propagation, &str); 3] = [
 const RECURSION: [(Recursion, &str); 2] = [(Recursion::NonRecursive, "only"), (Recursion::Recursive, "below")];
 const NEW_PRIVILEGES: [(NewPrivileges, &str); 2] = [(NewPrivileges::Allow, "allow"), (NewPrivileges::Deny, "deny")];
 const SECCOMP: [(Seccomp, &str); 2] = [(Seccomp::Off, "off"), (Seccomp::Default, "default")];
-const STREAMS: [(Streams, &str); 3] =
-    [(Streams::Logged, "logged"), (Streams::StdinOpen, "open"), (Streams::Terminal, "terminal")];
+const STREAMS: [(StdioMode, &str); 3] =
+    [(StdioMode::Logged, "logged"), (StdioMode::StdinOpen, "open"), (StdioMode::Terminal, "terminal")];
 const DEV: [(DevSetup, &str); 2] = [(DevSetup::Standard, "own"), (DevSetup::Unmanaged, "mounted")];
 const PRIVILEGED: [(PrivilegeMode, &str); 2] =
     [(PrivilegeMode::Unprivileged, "no"), (PrivilegeMode::Privileged, "yes")];
@@ -36,7 +37,7 @@ fn keyword_for<T: PartialEq>(keywords: &[(T, &'static str)], value: &T) -> &'sta
 
 /// Adds one line. A NUL inside a field could inject later fields, such as a mount's host path, so such a line is
 /// written empty and every reader rejects it.
-fn push_fields(record: &mut Record, key: &str, fields: &[&[u8]]) {
+fn push_fields(record: &mut KeyValueRecord, key: &str, fields: &[&[u8]]) {
     let are_nul_free = fields.iter().all(|field| !field.contains(&0));
     record.push_bytes(key, &if are_nul_free { fields.join(&0) } else { Vec::new() });
 }
@@ -91,17 +92,17 @@ impl<'a> FieldCursor<'a> {
     }
 }
 
-fn require<'a>(record: &'a Record, key: &'static str) -> Result<FieldCursor<'a>, RecordError> {
+fn require<'a>(record: &'a KeyValueRecord, key: &'static str) -> Result<FieldCursor<'a>, RecordError> {
     record.get_bytes(key).map(|value| FieldCursor::new(key, value)).ok_or(RecordError::Missing(key))
 }
 
-fn paths(record: &Record, key: &str) -> Vec<PathBuf> {
+fn paths(record: &KeyValueRecord, key: &str) -> Vec<PathBuf> {
     record.get_all(key).map(path).collect()
 }
 
 impl Mount {
     /// Adds the mount to a record, under the given key.
-    pub fn push_to(&self, record: &mut Record, key: &str) {
+    pub fn push_to(&self, record: &mut KeyValueRecord, key: &str) {
         let Self { target, source, access, propagation, flags } = self;
         let MountFlags { nosuid, noexec } = flags;
         let flags = format!("{}{}", if *nosuid { "s" } else { "" }, if *noexec { "x" } else { "" });
@@ -110,27 +111,27 @@ impl Mount {
             vec![path_bytes(target), access.as_bytes(), propagation.as_bytes(), flags.as_bytes()];
         let numbers: [String; 4];
         match source {
-            Source::Bind { path, recursion } => {
+            ContainerMountSource::Bind { path, recursion } => {
                 fields.extend([b"bind".as_slice(), path_bytes(path), keyword_for(&RECURSION, recursion).as_bytes()]);
             }
-            Source::BindBeneath { directory, path } => {
+            ContainerMountSource::BindBeneath { directory, path } => {
                 fields.extend([b"beneath".as_slice(), path_bytes(directory), path_bytes(path)]);
             }
-            Source::Tmpfs { size, mode, uid, gid } => {
+            ContainerMountSource::Tmpfs { size, mode, uid, gid } => {
                 let size = size.map_or(String::new(), |size| size.to_string());
                 numbers = [size, mode.to_string(), uid.to_string(), gid.to_string()];
                 fields.push(b"tmpfs");
                 fields.extend(numbers.iter().map(|number| number.as_bytes()));
             }
-            Source::Proc => fields.push(b"proc"),
-            Source::Sysfs => fields.push(b"sysfs"),
-            Source::Cgroup => fields.push(b"cgroup"),
+            ContainerMountSource::Proc => fields.push(b"proc"),
+            ContainerMountSource::Sysfs => fields.push(b"sysfs"),
+            ContainerMountSource::Cgroup => fields.push(b"cgroup"),
         }
         push_fields(record, key, &fields);
     }
 
     /// Reads every mount of a record under the given key.
-    pub fn all_from_record(record: &Record, key: &'static str) -> Result<Vec<Self>, RecordError> {
+    pub fn all_from_record(record: &KeyValueRecord, key: &'static str) -> Result<Vec<Self>, RecordError> {
         record.get_all(key).map(|value| Self::from_fields(FieldCursor::new(key, value))).collect()
     }
 
@@ -141,8 +142,8 @@ impl Mount {
         let flags = fields.next()?;
         let flags = MountFlags { nosuid: flags.contains(&b's'), noexec: flags.contains(&b'x') };
         let source = match fields.next()? {
-            b"bind" => Source::Bind { path: fields.path()?, recursion: fields.keyword(&RECURSION)? },
-            b"beneath" => Source::BindBeneath { directory: fields.path()?, path: fields.path()? },
+            b"bind" => ContainerMountSource::Bind { path: fields.path()?, recursion: fields.keyword(&RECURSION)? },
+            b"beneath" => ContainerMountSource::BindBeneath { directory: fields.path()?, path: fields.path()? },
             b"tmpfs" => {
                 let size = fields.text()?;
                 let size = if size.is_empty() {
@@ -150,11 +151,16 @@ impl Mount {
                 } else {
                     Some(size.parse().map_err(|_| fields.invalid(size.as_bytes()))?)
                 };
-                Source::Tmpfs { size, mode: fields.number()?, uid: fields.number()?, gid: fields.number()? }
+                ContainerMountSource::Tmpfs {
+                    size,
+                    mode: fields.number()?,
+                    uid: fields.number()?,
+                    gid: fields.number()?,
+                }
             }
-            b"proc" => Source::Proc,
-            b"sysfs" => Source::Sysfs,
-            b"cgroup" => Source::Cgroup,
+            b"proc" => ContainerMountSource::Proc,
+            b"sysfs" => ContainerMountSource::Sysfs,
+            b"cgroup" => ContainerMountSource::Cgroup,
             other => return Err(fields.invalid(other)),
         };
         Ok(Self { target, source, access, propagation, flags })
@@ -162,7 +168,7 @@ impl Mount {
 }
 
 impl NamespaceMode {
-    fn push_to(&self, record: &mut Record, key: &str) {
+    fn push_to(&self, record: &mut KeyValueRecord, key: &str) {
         match self {
             Self::Private => record.push(key, "own"),
             Self::Host => record.push(key, "host"),
@@ -170,7 +176,7 @@ impl NamespaceMode {
         }
     }
 
-    fn from_record(record: &Record, key: &'static str) -> Result<Self, RecordError> {
+    fn from_record(record: &KeyValueRecord, key: &'static str) -> Result<Self, RecordError> {
         let mut fields = require(record, key)?;
         match fields.next()? {
             b"own" => Ok(Self::Private),
@@ -182,7 +188,7 @@ impl NamespaceMode {
 }
 
 impl Network {
-    fn push_to(&self, record: &mut Record) {
+    fn push_to(&self, record: &mut KeyValueRecord) {
         let key = "container_network";
         match self {
             Self::Host => record.push(key, "host"),
@@ -191,7 +197,7 @@ impl Network {
         }
     }
 
-    fn from_record(record: &Record) -> Result<Self, RecordError> {
+    fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         let mut fields = require(record, "container_network")?;
         match fields.next()? {
             b"host" => Ok(Self::Host),
@@ -203,7 +209,7 @@ impl Network {
 }
 
 impl ContainerUser {
-    fn push_to(&self, record: &mut Record) {
+    fn push_to(&self, record: &mut KeyValueRecord) {
         let Self { uid, gid, groups, is_dynamic } = self;
         let numbers: Vec<String> = [uid, gid].into_iter().chain(groups).map(u32::to_string).collect();
         record.push("container_user", numbers.join(" "));
@@ -212,7 +218,7 @@ impl ContainerUser {
         }
     }
 
-    fn from_record(record: &Record) -> Result<Self, RecordError> {
+    fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         let key = "container_user";
         let text = record.get_text(key).ok_or(RecordError::Missing(key))?;
         let numbers: Option<Vec<u32>> = text.split(' ').map(|number| number.parse().ok()).collect();
@@ -231,7 +237,7 @@ impl ContainerUser {
 impl Seccomp {
     /// Releases without custom filters do not recognize this keyword and so reject exec sessions in the task. With a
     /// different filter, a session could do more than the task.
-    fn push_to(&self, record: &mut Record) {
+    fn push_to(&self, record: &mut KeyValueRecord) {
         let Self::Program(program) = self else { return record.push("container_seccomp", keyword_for(&SECCOMP, self)) };
         record.push("container_seccomp", "program");
         let bytes = |instruction: &BpfInstruction| {
@@ -242,7 +248,7 @@ impl Seccomp {
         record.push_bytes("container_filter", &program.iter().flat_map(bytes).collect::<Vec<_>>());
     }
 
-    fn from_record(record: &Record) -> Result<Self, RecordError> {
+    fn from_record(record: &KeyValueRecord) -> Result<Self, RecordError> {
         let key = "container_filter";
         let Some(bytes) = record.get_bytes(key) else { return require(record, "container_seccomp")?.keyword(&SECCOMP) };
         let (chunks, rest) = bytes.as_chunks::<8>();
@@ -261,7 +267,7 @@ impl Seccomp {
 
 impl ContainerSpec {
     /// Adds the container to a record.
-    pub fn push_to(&self, record: &mut Record) {
+    pub fn push_to(&self, record: &mut KeyValueRecord) {
         let Self {
             root,
             root_access,
@@ -297,7 +303,7 @@ impl ContainerSpec {
             mode.push_to(record, key);
         }
         network.push_to(record);
-        record.push_some("container_hostname", hostname.as_deref());
+        record.push_if_some("container_hostname", hostname.as_deref());
         user.push_to(record);
         for (list, key) in [(capabilities, "container_capability"), (ambient_capabilities, "container_ambient")] {
             for name in list {
@@ -320,21 +326,21 @@ impl ContainerSpec {
             push_fields(record, "container_sysctl", &[name.as_bytes(), value.as_bytes()]);
         }
         record.push("container_dev", keyword_for(&DEV, dev));
-        for Device { host, target } in devices {
-            push_fields(record, "container_device", &[path_bytes(host), path_bytes(target)]);
+        for Device { host_path, target } in devices {
+            push_fields(record, "container_device", &[path_bytes(host_path), path_bytes(target)]);
         }
         record.push("container_shm", shm_size);
         record.push("container_privileged", keyword_for(&PRIVILEGED, privileged));
         record.push("container_init", keyword_for(&INIT, init));
-        if *streams != Streams::default() {
+        if *streams != StdioMode::default() {
             record.push("container_streams", keyword_for(&STREAMS, streams));
         }
         record.push("container_pivot", keyword_for(&ROOT_SWITCH, root_switch));
-        record.push_some("container_apparmor", apparmor.as_deref());
+        record.push_if_some("container_apparmor", apparmor.as_deref());
     }
 
     /// Reads the container of a record, if it has one.
-    pub fn from_record(record: &Record) -> Result<Option<Self>, RecordError> {
+    pub fn from_record(record: &KeyValueRecord) -> Result<Option<Self>, RecordError> {
         let Some(root) = record.get_bytes("container") else { return Ok(None) };
         let names = |key| record.get_all(key).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
         let mut sysctl = std::collections::BTreeMap::new();
@@ -345,7 +351,7 @@ impl ContainerSpec {
         let mut devices = Vec::new();
         for value in record.get_all("container_device") {
             let mut fields = FieldCursor::new("container_device", value);
-            devices.push(Device { host: fields.path()?, target: fields.path()? });
+            devices.push(Device { host_path: fields.path()?, target: fields.path()? });
         }
         Ok(Some(Self {
             root: path(root),
@@ -373,7 +379,7 @@ impl ContainerSpec {
             privileged: require(record, "container_privileged")?.keyword(&PRIVILEGED)?,
             init: require(record, "container_init")?.keyword(&INIT)?,
             streams: match record.get_bytes("container_streams") {
-                None => Streams::default(),
+                None => StdioMode::default(),
                 Some(value) => FieldCursor::new("container_streams", value).keyword(&STREAMS)?,
             },
             search_dirs: paths(record, "container_search"),
@@ -391,12 +397,12 @@ mod tests {
     fn a_container_round_trips() {
         let mut spec = ContainerSpec::new("/r o o t");
         spec.mounts.push(Mount::bind("/a\nb", "/c", Access::ReadOnly));
-        let tmpfs = Source::Tmpfs { size: Some(5), mode: 0o1777, uid: 1, gid: 2 };
+        let tmpfs = ContainerMountSource::Tmpfs { size: Some(5), mode: 0o1777, uid: 1, gid: 2 };
         spec.mounts.push(Mount {
             propagation: Propagation::Bidirectional,
             ..Mount::kernel_fs(tmpfs, "/t", Access::ReadWrite)
         });
-        let source = Source::BindBeneath { directory: "/d".into(), path: "x".into() };
+        let source = ContainerMountSource::BindBeneath { directory: "/d".into(), path: "x".into() };
         spec.mounts.push(Mount { source, ..Mount::bind("", "/t", Access::ReadWrite) });
         spec.namespaces.ipc = NamespaceMode::Path("/proc/1/ns/ipc".into());
         spec.namespaces.network = Network::Path("/run/netns/x".into());
@@ -405,32 +411,32 @@ mod tests {
         spec.user = ContainerUser { uid: 1, gid: 2, groups: vec![3, 4], is_dynamic: true };
         spec.ambient_capabilities.insert("CAP_CHOWN".into());
         spec.sysctl.insert("net.core.somaxconn".into(), "1 2".into());
-        spec.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
+        spec.devices.push(Device { host_path: "/dev/fuse".into(), target: "/dev/f".into() });
         spec.search_dirs = vec!["/local".into()];
         (spec.init, spec.root_switch, spec.seccomp) = (Init::Minimal, RootSwitch::Chroot, Seccomp::Default);
         let round_trip = |spec: &ContainerSpec| {
-            let mut record = Record::new("x");
+            let mut record = KeyValueRecord::new("x");
             spec.push_to(&mut record);
-            ContainerSpec::from_record(&Record::decode(&record.encode()).unwrap()).unwrap()
+            ContainerSpec::from_record(&KeyValueRecord::decode(&record.encode()).unwrap()).unwrap()
         };
         assert_eq!(round_trip(&spec), Some(spec.clone()));
         let instruction = BpfInstruction { code: 0x15, jump_true: 10, jump_false: 92, value: 0x0a5c_0000 };
-        (spec.streams, spec.seccomp) = (Streams::Terminal, Seccomp::Program(vec![instruction; 3]));
+        (spec.streams, spec.seccomp) = (StdioMode::Terminal, Seccomp::Program(vec![instruction; 3]));
         assert_eq!(round_trip(&spec), Some(spec));
-        assert_eq!(ContainerSpec::from_record(&Record::new("x")), Ok(None));
+        assert_eq!(ContainerSpec::from_record(&KeyValueRecord::new("x")), Ok(None));
     }
 
     #[test]
     fn a_field_with_a_nul_byte_is_rejected_and_cannot_inject_fields() {
         let changes: [fn(&mut ContainerSpec); 5] = [
             |spec| spec.mounts.push(Mount::bind("/a", "/x\0rw\0private\0\0bind\0/\0below", Access::ReadOnly)),
-            |spec| spec.devices.push(Device { host: "/dev/a\0/b".into(), target: "/c".into() }),
+            |spec| spec.devices.push(Device { host_path: "/dev/a\0/b".into(), target: "/c".into() }),
             |spec| spec.namespaces.ipc = NamespaceMode::Path("/a\0b".into()),
             |spec| spec.namespaces.network = Network::Path("/a\0b".into()),
             |spec| drop(spec.sysctl.insert("a\0b".into(), "c".into())),
         ];
         for (index, change) in changes.into_iter().enumerate() {
-            let (mut spec, mut record) = (ContainerSpec::new("/r"), Record::new("x"));
+            let (mut spec, mut record) = (ContainerSpec::new("/r"), KeyValueRecord::new("x"));
             change(&mut spec);
             spec.push_to(&mut record);
             assert!(ContainerSpec::from_record(&record).is_err(), "{index}");
@@ -439,7 +445,7 @@ mod tests {
 
     #[test]
     fn rejects_an_unknown_keyword() {
-        let mut record = Record::new("x");
+        let mut record = KeyValueRecord::new("x");
         record.push("m", "/t\0rw\0private\0\0magic");
         assert_eq!(Mount::all_from_record(&record, "m"), Err(RecordError::Invalid("m", "magic".into())));
     }

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::check;
+use super::check_errno;
 
 /// `MOUNT_ATTR_RDONLY`.
 pub const READ_ONLY: u64 = 1;
@@ -28,13 +28,13 @@ fn c_path(path: &Path) -> io::Result<CString> {
 }
 
 fn check_fd(result: libc::c_long) -> io::Result<OwnedFd> {
-    let fd = check(result as libc::c_int)?;
+    let fd = check_errno(result as libc::c_int)?;
     // SAFETY: the kernel has just created this descriptor; nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 fn check_status(result: libc::c_long) -> io::Result<()> {
-    check(result as libc::c_int).map(drop)
+    check_errno(result as libc::c_int).map(drop)
 }
 
 /// Whether an operation includes submounts.
@@ -86,6 +86,8 @@ pub fn set_attributes(tree: impl AsFd, attributes: u64, scope: MountScope) -> io
 /// Bind-mounts one file onto another.
 pub fn bind(source: &CStr, target: &CStr) -> io::Result<()> {
     // SAFETY: both strings are NUL-terminated and outlive the call; type and data may be null for a bind mount.
-    check(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) })
-        .map(drop)
+    check_errno(unsafe {
+        libc::mount(source.as_ptr(), target.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null())
+    })
+    .map(drop)
 }

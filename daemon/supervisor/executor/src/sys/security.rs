@@ -4,31 +4,32 @@ use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 
-use super::check;
+use super::check_errno;
 
 /// Moves this process into new namespaces of the given kinds (`CLONE_NEW*`).
 pub fn unshare(flags: libc::c_int) -> io::Result<()> {
     // SAFETY: an integer; this process has one thread.
-    check(unsafe { libc::unshare(flags) }).map(drop)
+    check_errno(unsafe { libc::unshare(flags) }).map(drop)
 }
 
 /// Joins the namespace of a namespace file, or the given kinds of namespaces of a pidfd's process.
 pub fn join_namespaces(fd: impl AsFd, flags: libc::c_int) -> io::Result<()> {
     // SAFETY: integers; this process has one thread.
-    check(unsafe { libc::setns(fd.as_fd().as_raw_fd(), flags) }).map(drop)
+    check_errno(unsafe { libc::setns(fd.as_fd().as_raw_fd(), flags) }).map(drop)
 }
 
 /// Opens a pidfd.
 pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: integers; the new descriptor has no other owner.
-    unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as libc::c_int)?)) }
+    unsafe { Ok(OwnedFd::from_raw_fd(check_errno(libc::syscall(libc::SYS_pidfd_open, pid, 0) as libc::c_int)?)) }
 }
 
 /// Brings up this network namespace's loopback device.
 pub fn loopback_up() -> io::Result<()> {
     // SAFETY: integers; the new descriptor has no other owner.
-    let socket =
-        unsafe { OwnedFd::from_raw_fd(check(libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0))?) };
+    let socket = unsafe {
+        OwnedFd::from_raw_fd(check_errno(libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0))?)
+    };
     // SAFETY: ifreq is plain data for which zero is valid, and the pointer is to a live local of the type that these
     // requests read and write.
     unsafe {
@@ -36,16 +37,16 @@ pub fn loopback_up() -> io::Result<()> {
         for (slot, byte) in request.ifr_name.iter_mut().zip(b"lo") {
             *slot = *byte as libc::c_char;
         }
-        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFFLAGS as _, &mut request))?;
+        check_errno(libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFFLAGS as _, &mut request))?;
         request.ifr_ifru.ifru_flags |= (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
-        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request)).map(drop)
+        check_errno(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request)).map(drop)
     }
 }
 
 /// Removes a capability from the bounding set.
 pub fn drop_from_bounding(capability: u32) -> io::Result<()> {
     // SAFETY: prctl with integers.
-    match check(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) }) {
+    match check_errno(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) }) {
         // The kernel does not know this capability, so there is nothing to drop.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
         result => result.map(drop),
@@ -55,7 +56,7 @@ pub fn drop_from_bounding(capability: u32) -> io::Result<()> {
 /// Keeps the permitted capabilities across a change of user.
 pub fn keep_capabilities() -> io::Result<()> {
     // SAFETY: prctl with integers.
-    check(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map(drop)
+    check_errno(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map(drop)
 }
 
 /// The kernel's `_LINUX_CAPABILITY_VERSION_3`: sets of 64 bits.
@@ -67,7 +68,7 @@ pub fn permitted_capabilities() -> io::Result<u64> {
     // The effective, permitted and inheritable sets, for the low and the high 32 bits.
     let mut data = [[0_u32; 3]; 2];
     // SAFETY: both arrays have the layout that version 3 requires and outlive the call.
-    check(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), data.as_mut_ptr()) } as libc::c_int)?;
+    check_errno(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), data.as_mut_ptr()) } as libc::c_int)?;
     Ok(u64::from(data[0][1]) | u64::from(data[1][1]) << 32)
 }
 
@@ -78,7 +79,7 @@ pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
     // Two of the kernel's struct __user_cap_data_struct: effective, permitted, inheritable of the low and high half.
     let data = [0, 32].map(|shift| [half(permitted, shift), half(permitted, shift), half(inheritable, shift)]);
     // SAFETY: both arrays have the layout that version 3 requires and outlive the call.
-    check(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) } as libc::c_int).map(drop)
+    check_errno(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) } as libc::c_int).map(drop)
 }
 
 /// Drops all capabilities except `CAP_KILL`.
@@ -91,13 +92,13 @@ pub fn retain_only_cap_kill() -> io::Result<()> {
 pub fn raise_ambient(capability: u32) -> io::Result<()> {
     let (raise, capability) = (libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong, libc::c_ulong::from(capability));
     // SAFETY: prctl with integers.
-    check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, capability, 0, 0) }).map(drop)
+    check_errno(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, capability, 0, 0) }).map(drop)
 }
 
 /// Sets `no_new_privs`, so that exec cannot gain privileges.
 pub fn set_no_new_privs() -> io::Result<()> {
     // SAFETY: prctl with integers.
-    check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }).map(drop)
+    check_errno(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }).map(drop)
 }
 
 /// Prevents less privileged processes from inspecting this one until its next exec.
@@ -110,7 +111,7 @@ pub fn set_undumpable() {
 pub fn install_seccomp_filter(program: &[libc::sock_filter]) -> io::Result<()> {
     let header = libc::sock_fprog { len: program.len() as libc::c_ushort, filter: program.as_ptr().cast_mut() };
     // SAFETY: the header points to a live program of the given length, which the kernel only reads.
-    check(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &header) } as libc::c_int)
+    check_errno(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &header) } as libc::c_int)
         .map(drop)
 }
 

@@ -5,12 +5,15 @@
 
 use std::fmt;
 
-use nomadd_executor::container::{BpfInstruction, ContainerSpec, Device, Seccomp, Streams};
+use nomadd_executor::container::{BpfInstruction, ContainerSpec, Device, Seccomp, StdioMode};
 use nomadd_executor::logs::LogLoss;
-use nomadd_executor::record::{Record, RecordError};
-use nomadd_executor::report::{ExitReport, Stage, StartFailure, StartReport, loss_from_record, loss_to_record};
+use nomadd_executor::record::{KeyValueRecord, RecordError};
+use nomadd_executor::report::{
+    ExitReport, StartFailure, StartReport, StartStage, log_loss_from_record, log_loss_to_record,
+};
 use nomadd_executor::spec::{
-    Cgroup, CgroupCreator, CgroupOwner, Command, Credentials, ExecSpec, LogFiles, Requirement, TaskSpec, Terminal,
+    Cgroup, CgroupCreator, CgroupOwner, Command, Credentials, ExecSpec, LogFiles, SettingRequirement, TaskSpec,
+    Terminal,
 };
 use nomadd_testkit::GoldenFiles;
 
@@ -28,10 +31,10 @@ fn check_record<T: PartialEq>(
     fixtures: &mut GoldenFiles,
     name: &str,
     value: T,
-    encode: impl Fn(&T) -> Record,
-    decode: impl Fn(&Record) -> Result<T, RecordError>,
+    encode: impl Fn(&T) -> KeyValueRecord,
+    decode: impl Fn(&KeyValueRecord) -> Result<T, RecordError>,
 ) {
-    let read = |bytes: &[u8]| Redacted(decode(&Record::decode(bytes).unwrap()).unwrap());
+    let read = |bytes: &[u8]| Redacted(decode(&KeyValueRecord::decode(bytes).unwrap()).unwrap());
     fixtures.check(name, &[Redacted(value)], |Redacted(value)| encode(value).encode(), read);
 }
 
@@ -61,7 +64,7 @@ fn records_of_every_release_decode_to_the_expected_values() {
         mounts: Vec::new(),
         cgroups: vec![
             cgroup(CgroupOwner::Shared, vec![]),
-            cgroup(CgroupOwner::Task, vec![("cpu.max".into(), "max 100000".into(), Requirement::Required)]),
+            cgroup(CgroupOwner::Task, vec![("cpu.max".into(), "max 100000".into(), SettingRequirement::Required)]),
         ],
         cgroup_creator: CgroupCreator::Executor,
         unit: None,
@@ -74,10 +77,10 @@ fn records_of_every_release_decode_to_the_expected_values() {
     let mut container = ContainerSpec::new("/r");
     // The sample has the default masked paths of release 0.1, to which later ones are appended.
     container.masked_paths.truncate(11);
-    container.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
+    container.devices.push(Device { host_path: "/dev/fuse".into(), target: "/dev/f".into() });
     container.seccomp =
         Seccomp::Program(vec![BpfInstruction { code: 6, jump_true: 0, jump_false: 0, value: 0x7fff_0000 }]);
-    container.streams = Streams::Terminal;
+    container.streams = StdioMode::Terminal;
     let container_task = TaskSpec { container: Some(Box::new(container)), ..task.clone() };
     check_record(&mut fixtures, "task", task, TaskSpec::to_record, TaskSpec::from_record);
     check_record(&mut fixtures, "contained", container_task, TaskSpec::to_record, TaskSpec::from_record);
@@ -94,7 +97,7 @@ fn records_of_every_release_decode_to_the_expected_values() {
         cgroups: vec![cgroup(CgroupOwner::Shared, vec![])],
     };
     check_record(&mut fixtures, "started", started, StartReport::to_record, StartReport::from_record);
-    let failure = StartFailure { stage: Stage::Exec, errno: 2, context: "/x\ny".into() };
+    let failure = StartFailure { stage: StartStage::Exec, errno: 2, context: "/x\ny".into() };
     check_record(&mut fixtures, "failed", failure, StartFailure::to_record, StartFailure::from_record);
     let exited = ExitReport {
         exit_code: 1,
@@ -110,6 +113,6 @@ fn records_of_every_release_decode_to_the_expected_values() {
     };
     check_record(&mut fixtures, "exited", exited, ExitReport::to_record, ExitReport::from_record);
     let lost = LogLoss { lines: 3, bytes: 50 };
-    check_record(&mut fixtures, "lost", lost, |lost| loss_to_record(*lost), loss_from_record);
+    check_record(&mut fixtures, "lost", lost, |lost| log_loss_to_record(*lost), log_loss_from_record);
     fixtures.finish();
 }

@@ -3,7 +3,7 @@
 
 use crate::error::{CallResult, fail};
 use crate::functions::collections::{MergeConflict, merge_all};
-use crate::functions::{Call, Function, arity_range, builtin, fixed_arity, insert_checked, variadic};
+use crate::functions::{Call, Function, arity_range, builtin, fixed_arity, insert_unless_cyclic, variadic};
 use crate::value::{MapKind, Value};
 
 macro_rules! with_must_variants {
@@ -18,7 +18,7 @@ pub(super) static FUNCTIONS: &[Function] = with_must_variants![
     variadic("sprig_concat", 0, concat),
     variadic("sprig_dict", 0, dict),
     fixed_arity("sprig_get", 2, |c| Ok(c.map(0)?.get(c.str(1)?).unwrap_or("".into()))),
-    fixed_arity("sprig_set", 3, |c| insert_checked(c.map(0)?, c.str(1)?, c.value(2)).map(|()| c.value(0).clone())),
+    fixed_arity("sprig_set", 3, |c| insert_unless_cyclic(c.map(0)?, c.str(1)?, c.value(2)).map(|()| c.value(0).clone())),
     fixed_arity("sprig_unset", 2, unset),
     fixed_arity("sprig_hasKey", 2, |c| Ok(c.map(0)?.get(c.str(1)?).is_some().into())),
     variadic("sprig_pluck", 1, pluck),

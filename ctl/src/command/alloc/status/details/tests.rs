@@ -155,7 +155,7 @@ Tasks
 Name    State    Last Event  Time                  Lifecycle
 server  running  Started     2026-11-21T02:54:18Z  main";
     let output = with_utc_times(
-        block::format_short(&web_allocation(), false, &no_color_context(), Time(NOW)),
+        header::format_short(&web_allocation(), false, &no_color_context(), Time(NOW)),
         &["2026-11-21T02:54:18Z"],
     );
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();

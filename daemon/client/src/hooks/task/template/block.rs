@@ -4,20 +4,21 @@ use std::time::Duration;
 
 use nomadd_model::{Template, TemplateSettings};
 
-use super::error::BlockErrorKind;
+use super::error::TemplateBlockErrorKind;
 use crate::hooks::files::Permissions;
 
 impl Permissions {
     /// A setuid file written by the agent would give a task root privileges, so those bits are rejected.
-    pub(super) fn from_template(template: &Template) -> Result<Self, BlockErrorKind> {
+    pub(super) fn from_template(template: &Template) -> Result<Self, TemplateBlockErrorKind> {
         let text = if template.perms.is_empty() { "644" } else { &template.perms };
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o1777);
         let parse_id = |id: Option<i64>| {
-            let valid =
-                |id| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(BlockErrorKind::InvalidOwner(id));
+            let valid = |id| {
+                u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(TemplateBlockErrorKind::InvalidOwner(id))
+            };
             id.filter(|id| *id >= 0).map(valid).transpose()
         };
-        let mode = mode.ok_or_else(|| BlockErrorKind::InvalidPermissions(text.to_owned()))?;
+        let mode = mode.ok_or_else(|| TemplateBlockErrorKind::InvalidPermissions(text.to_owned()))?;
         Ok(Self { mode, uid: parse_id(template.uid)?, gid: parse_id(template.gid)? })
     }
 }

@@ -10,16 +10,16 @@ use crate::hooks::files::BadDestination;
 
 /// An error of one `template` block, worded as its task event.
 #[derive(Debug, thiserror::Error)]
-#[error("Template failed{}: {destination}: {kind}", if matches!(.kind, BlockErrorKind::EnvFile(_)) { " to read environment variables" } else { "" })]
-pub(super) struct BlockError {
+#[error("Template failed{}: {destination}: {kind}", if matches!(.kind, TemplateBlockErrorKind::EnvFile(_)) { " to read environment variables" } else { "" })]
+pub(super) struct TemplateBlockError {
     pub destination: String,
-    pub kind: BlockErrorKind,
+    pub kind: TemplateBlockErrorKind,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BlockErrorKind {
+pub(super) enum TemplateBlockErrorKind {
     #[error("template {0} path escapes alloc directory")]
-    Escapes(&'static str),
+    PathEscapesAllocDir(&'static str),
     #[error("template {0}")]
     Destination(#[from] BadDestination),
     #[error("the value of {0} has a newline, which would add variables to this env file; pass it through toJSON")]
@@ -48,7 +48,7 @@ pub(super) enum BlockErrorKind {
     ShuttingDown,
 }
 
-impl BlockErrorKind {
+impl TemplateBlockErrorKind {
     /// Whether the same template and data may succeed later. `Worker` is a failure of the separate process that renders
     /// templates.
     pub fn is_transient(&self) -> bool {
@@ -56,14 +56,14 @@ impl BlockErrorKind {
     }
 }
 
-impl From<WorkAborted> for BlockErrorKind {
+impl From<WorkAborted> for TemplateBlockErrorKind {
     fn from(_: WorkAborted) -> Self {
         Self::ShuttingDown
     }
 }
 
-impl From<BlockError> for StartFailure {
-    fn from(failure: BlockError) -> Self {
+impl From<TemplateBlockError> for StartFailure {
+    fn from(failure: TemplateBlockError) -> Self {
         let message = failure.to_string();
         if failure.kind.is_transient() { Self::recoverable(message) } else { Self::fatal(message) }
     }

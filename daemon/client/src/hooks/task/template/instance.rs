@@ -13,18 +13,18 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nomadd_discovery::{Cache, Watch};
-use nomadd_model::{Bytes, DataKey, Redacted, Template, TemplateSettings};
+use nomadd_model::{Bytes, Redacted, SubscriptionKey, Template, TemplateSettings};
 use nomadd_template::{Engine, Inputs, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES, Request, SecretQuery, parse_env_file};
 use tokio::time::Instant;
 
 use super::block::Debounce;
-use super::error::BlockErrorKind;
+use super::error::TemplateBlockErrorKind;
 use super::renderer;
 use crate::access::{ReadOutcome, TaskAccess, authorize};
 use crate::environment::Environment;
 use crate::hooks::TaskHandle;
-use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, normalize};
-use crate::hooks::task::vault::{SecretWatch, Session};
+use crate::hooks::files::{self, OutputFile, Permissions, ReplaceMode, Sandbox, normalize_path};
+use crate::hooks::task::vault::{SecretWatch, VaultSession};
 
 /// Each level of nested lookups takes one pass.
 const MAX_PASSES: usize = 64;
@@ -36,7 +36,7 @@ type FileContents = BTreeMap<String, Result<Bytes, String>>;
 pub(super) struct TemplateContext {
     pub task: TaskHandle,
     pub catalog: Cache,
-    pub vault: Option<Session>,
+    pub vault: Option<VaultSession>,
     pub settings: TemplateSettings,
     pub sandbox: Sandbox,
     /// The task's environment with its directories as host paths.
@@ -58,7 +58,7 @@ pub(super) struct TemplateInstance {
     permissions: Permissions,
     debounce: Debounce,
     access: TaskAccess,
-    watches: BTreeMap<DataKey, Watch>,
+    watches: BTreeMap<SubscriptionKey, Watch>,
     secrets: BTreeMap<SecretQuery, SecretWatch>,
     files: FileContents,
     /// When the oldest change that is not rendered yet arrived.
@@ -70,7 +70,7 @@ pub(super) struct TemplateInstance {
 }
 
 impl TemplateInstance {
-    pub async fn new(block: Template, context: &TemplateContext) -> Result<Self, BlockErrorKind> {
+    pub async fn new(block: Template, context: &TemplateContext) -> Result<Self, TemplateBlockErrorKind> {
         let source = context.environment_with_host_paths.interpolate(&block.source_path);
         let request = Request {
             engine: Engine::select(&block.engine, &source)?,
@@ -113,7 +113,7 @@ impl TemplateInstance {
     }
 
     /// Takes over the file that was written before the agent restarted. A template with `once` is not rendered again.
-    pub async fn adopt(&mut self, context: &TemplateContext) -> Result<(), BlockErrorKind> {
+    pub async fn adopt(&mut self, context: &TemplateContext) -> Result<(), TemplateBlockErrorKind> {
         self.render_at = self.render_at.filter(|_| !self.block.once);
         if self.block.envvars {
             let confined = Sandbox { unconfined_reads: false, ..context.sandbox.clone() };
@@ -124,8 +124,8 @@ impl TemplateInstance {
                 .file_io_pool()
                 .run(move || files::read(&confined, &path, MAX_OUTPUT_BYTES))
                 .await?;
-            let content =
-                content.map_err(|error| BlockErrorKind::ReadSource { path: self.block.dest_path.clone(), error })?;
+            let content = content
+                .map_err(|error| TemplateBlockErrorKind::ReadSource { path: self.block.dest_path.clone(), error })?;
             self.variables = parse_env_file(&content)?;
         }
         Ok(())
@@ -167,34 +167,36 @@ impl TemplateInstance {
     }
 
     /// Renders the template and writes its file, unless data is missing. Returns whether the file changed.
-    pub async fn refresh(&mut self, context: &TemplateContext) -> Result<bool, BlockErrorKind> {
+    pub async fn refresh(&mut self, context: &TemplateContext) -> Result<bool, TemplateBlockErrorKind> {
         let result = match self.render(context).await {
             Ok(Some(content)) => self.write(context, content).await,
             other => other.map(|_| false),
         };
         self.changed_at = None;
-        self.render_at = result.as_ref().is_err_and(BlockErrorKind::is_transient).then(|| Instant::now() + RETRY_DELAY);
+        self.render_at =
+            result.as_ref().is_err_and(TemplateBlockErrorKind::is_transient).then(|| Instant::now() + RETRY_DELAY);
         if self.block.once && self.is_written() {
             self.watches.clear();
             self.secrets.clear();
-            self.access.release();
+            self.access.unsubscribe_from_grant();
             self.files.clear();
         }
         result
     }
 
     /// Runs passes until the template is complete, or needs data that has not arrived yet.
-    async fn render(&mut self, context: &TemplateContext) -> Result<Option<Vec<u8>>, BlockErrorKind> {
+    async fn render(&mut self, context: &TemplateContext) -> Result<Option<Vec<u8>>, TemplateBlockErrorKind> {
         loop {
             let (inputs, denied) = self.inputs();
             let rendered = renderer::render(context.task.alloc().runtime(), &self.request, inputs).await?;
             self.missing = rendered.missing;
             // After an error the subscriptions stay, because a change of their data may repair it.
             let output = rendered.output.inspect_err(|_| self.missing.clear())?;
-            self.watches.retain(|key, _| rendered.data_keys.contains(key));
+            self.watches.retain(|key, _| rendered.subscription_keys.contains(key));
             self.secrets.retain(|query, _| rendered.secrets.contains(query));
-            self.missing
-                .extend(denied.into_iter().filter(|(key, _)| rendered.data_keys.contains(key)).map(|(_, text)| text));
+            self.missing.extend(
+                denied.into_iter().filter(|(key, _)| rendered.subscription_keys.contains(key)).map(|(_, text)| text),
+            );
             self.files.retain(|path, _| rendered.files.contains(path));
             if let Some(Redacted(Bytes(content))) = output {
                 self.incomplete_passes = 0;
@@ -202,7 +204,7 @@ impl TemplateInstance {
             }
 
             let new_keys: Vec<_> =
-                rendered.data_keys.into_iter().filter(|key| !self.watches.contains_key(key)).collect();
+                rendered.subscription_keys.into_iter().filter(|key| !self.watches.contains_key(key)).collect();
             let new_files: Vec<_> = rendered.files.into_iter().filter(|path| !self.files.contains_key(path)).collect();
             let new_secrets: Vec<_> =
                 rendered.secrets.into_iter().filter(|query| !self.secrets.contains_key(query)).collect();
@@ -210,7 +212,7 @@ impl TemplateInstance {
                 usize::from(!new_keys.is_empty() || !new_files.is_empty() || !new_secrets.is_empty());
             if self.incomplete_passes > MAX_PASSES {
                 self.incomplete_passes = 0;
-                return Err(BlockErrorKind::TooManyPasses(MAX_PASSES));
+                return Err(TemplateBlockErrorKind::TooManyPasses(MAX_PASSES));
             }
             let mut has_new_data = !new_files.is_empty();
             for key in new_keys {
@@ -231,10 +233,10 @@ impl TemplateInstance {
     }
 
     /// The data that has arrived and that the task may read, and the permissions that it lacks for the rest.
-    fn inputs(&mut self) -> (Inputs, Vec<(DataKey, String)>) {
+    fn inputs(&mut self) -> (Inputs, Vec<(SubscriptionKey, String)>) {
         let (acl, mut data, mut denied) = (self.access.acl(), BTreeMap::new(), Vec::new());
         for (key, watch) in &mut self.watches {
-            match authorize(acl.as_ref(), key, watch.latest()) {
+            match authorize(acl.as_ref(), key, watch.current_and_mark_seen()) {
                 ReadOutcome::Value(value) => _ = data.insert(key.clone(), value),
                 ReadOutcome::Denied(permission) => denied.push((key.clone(), permission)),
                 ReadOutcome::Pending => {}
@@ -244,7 +246,7 @@ impl TemplateInstance {
         (Inputs { data, files: Redacted(self.files.clone()), secrets: Redacted(secrets.collect()) }, denied)
     }
 
-    async fn write(&mut self, context: &TemplateContext, content: Vec<u8>) -> Result<bool, BlockErrorKind> {
+    async fn write(&mut self, context: &TemplateContext, content: Vec<u8>) -> Result<bool, TemplateBlockErrorKind> {
         let mut hasher = DefaultHasher::new();
         content.hash(&mut hasher);
         let hash = Some(hasher.finish());
@@ -254,8 +256,8 @@ impl TemplateInstance {
         // An invalid environment file must not replace a valid one.
         let variables = if self.block.envvars { parse_variables(&content, &self.request)? } else { Vec::new() };
         let sandbox = context.sandbox.clone();
-        let host_path = normalize(&sandbox.alloc_dir.join(&self.destination));
-        let is_bind_mounted = context.task.bind_sources().iter().any(|source| normalize(source) == host_path);
+        let host_path = normalize_path(&sandbox.alloc_dir.join(&self.destination));
+        let is_bind_mounted = context.task.bind_sources().iter().any(|source| normalize_path(source) == host_path);
         let replace = if is_bind_mounted { ReplaceMode::InPlace } else { ReplaceMode::ByRename };
         let output = OutputFile { path: self.destination.clone(), content, permissions: self.permissions, replace };
         let random_suffix = context.task.alloc().runtime().random.next_u64();
@@ -263,9 +265,9 @@ impl TemplateInstance {
             context.task.alloc().file_io_pool().run(move || files::write(&sandbox, &output, random_suffix)).await?;
         let changed = changed.map_err(|error| {
             if files::is_escape_error(&error) {
-                BlockErrorKind::Escapes("destination")
+                TemplateBlockErrorKind::PathEscapesAllocDir("destination")
             } else {
-                BlockErrorKind::Write(error)
+                TemplateBlockErrorKind::Write(error)
             }
         })?;
         (self.output_hash, self.variables) = (hash, variables);
@@ -275,28 +277,28 @@ impl TemplateInstance {
 
 /// Parses an env file. A user who dispatches a job chooses its meta, and must not be able to set other variables with a
 /// newline in it.
-fn parse_variables(content: &[u8], request: &Request) -> Result<Vec<(String, String)>, BlockErrorKind> {
+fn parse_variables(content: &[u8], request: &Request) -> Result<Vec<(String, String)>, TemplateBlockErrorKind> {
     let text = String::from_utf8_lossy(content);
     let mut meta = request.env.iter().filter(|(name, _)| name.starts_with("NOMAD_META_"));
     let is_inside_line =
         |value: &str| text.match_indices(value).any(|(offset, _)| offset > 0 && !text[..offset].ends_with('\n'));
     match meta.find(|(_, value)| value.trim_end().contains('\n') && is_inside_line(value)) {
-        Some((name, _)) => Err(BlockErrorKind::MultilineMeta(name.clone())),
+        Some((name, _)) => Err(TemplateBlockErrorKind::MultilineMeta(name.clone())),
         None => Ok(parse_env_file(content)?),
     }
 }
 
-async fn read_source(context: &TemplateContext, path: String) -> Result<String, BlockErrorKind> {
+async fn read_source(context: &TemplateContext, path: String) -> Result<String, TemplateBlockErrorKind> {
     let (sandbox, source) = (context.sandbox.clone(), PathBuf::from(&path));
     match context.task.alloc().file_io_pool().run(move || files::read(&sandbox, &source, MAX_TEMPLATE_BYTES)).await? {
-        Ok(content) => String::from_utf8(content).map_err(|_| BlockErrorKind::SourceEncoding(path)),
-        Err(error) if files::is_escape_error(&error) => Err(BlockErrorKind::Escapes("source")),
-        Err(error) => Err(BlockErrorKind::ReadSource { path, error }),
+        Ok(content) => String::from_utf8(content).map_err(|_| TemplateBlockErrorKind::SourceEncoding(path)),
+        Err(error) if files::is_escape_error(&error) => Err(TemplateBlockErrorKind::PathEscapesAllocDir("source")),
+        Err(error) => Err(TemplateBlockErrorKind::ReadSource { path, error }),
     }
 }
 
 /// Reads the files that the `file` function requests. The files of one call share one size limit.
-async fn read_files(context: &TemplateContext, paths: Vec<String>) -> Result<FileContents, BlockErrorKind> {
+async fn read_files(context: &TemplateContext, paths: Vec<String>) -> Result<FileContents, TemplateBlockErrorKind> {
     if paths.is_empty() {
         return Ok(FileContents::new());
     }

@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::BlockErrorKind;
+use super::error::TemplateBlockErrorKind;
 
 const SLOW_PASS_THRESHOLD: Duration = Duration::from_millis(250);
 /// The worker limits its own CPU time. This catches one that is stopped or starved.
@@ -41,7 +41,7 @@ pub(super) async fn render(
     runtime: &Runtime,
     request: &Request,
     inputs: Inputs,
-) -> Result<RenderResult, BlockErrorKind> {
+) -> Result<RenderResult, TemplateBlockErrorKind> {
     if request.engine.is_plain_text(&request.text, &request.left_delim) {
         return Ok(RenderResult::from_plain_text(&request.text));
     }
@@ -50,10 +50,10 @@ pub(super) async fn render(
         return Ok(runtime.blocking_pool.run(move || nomadd_template::render(request, inputs, None)).await?);
     }
     let fast_permit = FAST_PASS_PERMITS.acquire().await;
-    let frame = worker::encode_request(request, &inputs).map_err(BlockErrorKind::Worker)?;
+    let frame = worker::encode_request(request, &inputs).map_err(TemplateBlockErrorKind::Worker)?;
     let mut pass = Box::pin(run_pass(runtime, &frame));
     if let Ok(result) = timeout(SLOW_PASS_THRESHOLD, &mut pass).await {
-        return result.map_err(BlockErrorKind::Worker);
+        return result.map_err(TemplateBlockErrorKind::Worker);
     }
     let slow_permit = SLOW_PASS_PERMITS.try_acquire();
     if slow_permit.is_err() {
@@ -65,7 +65,10 @@ pub(super) async fn render(
         Ok(permit) => Some(permit),
         Err(_) => SLOW_PASS_PERMITS.acquire().await.ok(),
     };
-    timeout(RESPONSE_TIMEOUT, pass).await.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(BlockErrorKind::Worker)
+    timeout(RESPONSE_TIMEOUT, pass)
+        .await
+        .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+        .map_err(TemplateBlockErrorKind::Worker)
 }
 
 /// Runs one pass in a worker. Cancelling this kills the worker.

@@ -14,12 +14,12 @@ use nomadd_template::Request;
 use tokio::time::{Instant, sleep_until};
 
 use super::change_mode;
-use super::error::{BlockError, BlockErrorKind};
+use super::error::{TemplateBlockError, TemplateBlockErrorKind};
 use super::instance::{TemplateContext, TemplateInstance};
 use crate::access::DENIAL_PREFIX;
 use crate::context::Context;
 use crate::hooks::files::Sandbox;
-use crate::hooks::task::vault::Session;
+use crate::hooks::task::vault::VaultSession;
 use crate::hooks::{TaskHandle, task_files};
 
 /// How long data may be missing before a task event reports it. It usually arrives at once.
@@ -44,7 +44,7 @@ pub(super) struct Watcher {
     /// restarts.
     pending_changes: BTreeSet<usize>,
     change_mode_at: Option<Instant>,
-    missing: BTreeSet<String>,
+    missing_dependencies: BTreeSet<String>,
     report_missing_at: Option<Instant>,
     poll_files_at: Instant,
     /// The last failure of each template, so that it is reported once.
@@ -52,7 +52,11 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub async fn new(task: &TaskHandle, context: &Context, vault: Option<Session>) -> Result<Self, BlockError> {
+    pub async fn new(
+        task: &TaskHandle,
+        context: &Context,
+        vault: Option<VaultSession>,
+    ) -> Result<Self, TemplateBlockError> {
         let template_context = build_template_context(task, context, vault);
         let mut templates = Vec::new();
         for block in task.definition().templates {
@@ -60,7 +64,7 @@ impl Watcher {
             templates.push(
                 TemplateInstance::new(block, &template_context)
                     .await
-                    .map_err(|kind| BlockError { destination, kind })?,
+                    .map_err(|kind| TemplateBlockError { destination, kind })?,
             );
         }
         let saved: BTreeSet<usize> = task.load_state().await.ok().flatten().unwrap_or_default();
@@ -70,7 +74,7 @@ impl Watcher {
             templates,
             phase: Phase::FirstRender,
             change_mode_at: None,
-            missing: BTreeSet::new(),
+            missing_dependencies: BTreeSet::new(),
             report_missing_at: None,
             poll_files_at: Instant::now() + FILE_POLL_INTERVAL,
             failures: BTreeMap::new(),
@@ -78,7 +82,7 @@ impl Watcher {
     }
 
     /// Brings the files up to date for a new process. Only the first render, and `render_templates`, wait for data.
-    pub async fn prepare_start(&mut self) -> Result<(), BlockError> {
+    pub async fn prepare_start(&mut self) -> Result<(), TemplateBlockError> {
         if self.context.task.definition().restart_policy.is_some_and(|policy| policy.render_templates) {
             self.phase = Phase::FirstRender;
         }
@@ -92,12 +96,12 @@ impl Watcher {
         Ok(())
     }
 
-    async fn first_render(&mut self) -> Result<(), BlockError> {
+    async fn first_render(&mut self) -> Result<(), TemplateBlockError> {
         self.templates.iter_mut().for_each(TemplateInstance::reset);
         loop {
             for template in self.templates.iter_mut().filter(|template| template.render_at.is_some()) {
                 let result = template.refresh(&self.context).await;
-                result.map_err(|kind| BlockError { destination: template.block.dest_path.clone(), kind })?;
+                result.map_err(|kind| TemplateBlockError { destination: template.block.dest_path.clone(), kind })?;
             }
             self.update_missing();
             if self.templates.iter().all(TemplateInstance::is_written) {
@@ -189,7 +193,7 @@ impl Watcher {
         }
         let now = Instant::now();
         if self.report_missing_at.take_if(|deadline| *deadline <= now).is_some() {
-            self.context.task.emit(TaskEventKind::Template, describe_missing(&self.missing)).await;
+            self.context.task.emit(TaskEventKind::Template, describe_missing(&self.missing_dependencies)).await;
         }
         if poll_at.is_some_and(|deadline| deadline <= now) {
             self.poll_files_at = now + FILE_POLL_INTERVAL;
@@ -209,14 +213,15 @@ impl Watcher {
 
     fn update_missing(&mut self) {
         let missing: BTreeSet<String> = self.templates.iter().flat_map(|template| template.missing.clone()).collect();
-        if missing != self.missing {
+        if missing != self.missing_dependencies {
             self.report_missing_at = (!missing.is_empty()).then(|| Instant::now() + MISSING_EVENT_DELAY);
-            self.missing = missing;
+            self.missing_dependencies = missing;
         }
     }
 
-    async fn report_error(&mut self, index: usize, kind: BlockErrorKind) {
-        let message = BlockError { destination: self.templates[index].block.dest_path.clone(), kind }.to_string();
+    async fn report_error(&mut self, index: usize, kind: TemplateBlockErrorKind) {
+        let message =
+            TemplateBlockError { destination: self.templates[index].block.dest_path.clone(), kind }.to_string();
         if self.failures.insert(index, message.clone()).as_ref() != Some(&message) {
             self.context.task.emit(TaskEventKind::Template, format!("{message}; the file keeps its content")).await;
         }
@@ -251,7 +256,7 @@ impl Watcher {
     }
 }
 
-fn build_template_context(task: &TaskHandle, context: &Context, vault: Option<Session>) -> TemplateContext {
+fn build_template_context(task: &TaskHandle, context: &Context, vault: Option<VaultSession>) -> TemplateContext {
     let (alloc, settings) = (task.alloc(), &context.config.template);
     // What the templates themselves have set is left out, so that an output does not depend on an earlier one.
     task.set_environment(BTreeMap::new());
@@ -261,7 +266,7 @@ fn build_template_context(task: &TaskHandle, context: &Context, vault: Option<Se
         env: Redacted(
             environment.node_references().clone().into_iter().chain(environment.variables().clone()).collect(),
         ),
-        namespace: alloc.assigned().allocation.namespace.to_string(),
+        namespace: alloc.assignment().allocation.namespace.to_string(),
         region: environment.lookup("node.region").unwrap_or_default().to_owned(),
         node_id: alloc.node().id.to_string(),
         has_vault: vault.is_some(),

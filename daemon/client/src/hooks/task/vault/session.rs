@@ -14,7 +14,7 @@ use crate::vault::Vault;
 
 /// A task's access to Vault. Clones share it; nothing in it is shared with another task.
 #[derive(Clone)]
-pub(in crate::hooks::task) struct Session(Arc<Inner>);
+pub(in crate::hooks::task) struct VaultSession(Arc<Inner>);
 
 struct Inner {
     vault: Vault,
@@ -27,7 +27,7 @@ pub(super) fn cluster_name(block: &VaultBlock) -> &str {
     if block.cluster.is_empty() { "default" } else { &block.cluster }
 }
 
-impl Session {
+impl VaultSession {
     /// `None` if the node has no such cluster. `job_namespace` is the job's `vault_namespace`.
     pub fn new(vaults: &[Vault], block: &VaultBlock, job_namespace: &str) -> Option<Self> {
         let vault = vaults.iter().find(|vault| vault.config.name == cluster_name(block))?;
