@@ -63,7 +63,8 @@ impl ConsulBackend {
         }
     }
 
-    /// Whether this agent or its servers have ACLs on. A client that lacks the setting must not open the catalog to everyone.
+    /// Whether this agent or its servers have ACLs on. A client that lacks the setting must not open the catalog to
+    /// everyone.
     async fn enforces_acls(&self) -> bool {
         self.acl_enabled || self.servers_enforce_acls().await
     }

@@ -232,7 +232,8 @@ impl Drop for Vm {
 
 /// The kernel parameter with the rate of the guest's time stamp counter, which in emulation is the host's.
 ///
-/// A guest that calibrates it while starved of CPU can get a clock that runs many times too fast, so that its timeouts expire.
+/// A guest that calibrates it while starved of CPU can get a clock that runs many times too fast, so that its timeouts
+/// expire.
 #[cfg(target_arch = "x86_64")]
 fn tsc_parameter() -> String {
     // SAFETY: every x86-64 processor has RDTSC, and it accesses no memory.

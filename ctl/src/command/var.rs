@@ -58,8 +58,8 @@ fn checked_path<'a>(path: &'a str, context: &Context) -> Result<&'a str, Failure
     }
 }
 
-/// Explains a check-and-set conflict. `alternative_flag_text` is text such as "-force or ", which offers an alternative to
-/// passing the current index.
+/// Explains a check-and-set conflict. `alternative_flag_text` is text such as "-force or ", which offers an alternative
+/// to passing the current index.
 fn conflict_failure(check_index: Option<u64>, current: &VariableMetadata, alternative_flag_text: &str) -> Failure {
     let index = current.modify_index;
     let text = match check_index {

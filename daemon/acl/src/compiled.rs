@@ -155,7 +155,8 @@ impl Acl {
         self.workload.is_some() || self.allows_namespace(namespace, NamespaceCapability::ReadJob)
     }
 
-    /// Whether the caller has a capability on a variable. An exact rule comes first, then a workload's own paths, then globs.
+    /// Whether the caller has a capability on a variable. An exact rule comes first, then a workload's own paths, then
+    /// globs.
     pub fn allows_variable(&self, namespace: &str, path: &str, capability: VariableCapability) -> bool {
         if self.management {
             return true;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::AdmissionContext;
 use crate::problems::Problems;
-use crate::template::climbs_more_than;
+use crate::template::exceeds_parent_levels;
 
 /// The servers' configuration of an enabled Vault cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -75,7 +75,7 @@ fn check_identity(identity: &WorkloadIdentity) -> Problems {
         "ttl for default identity not yet supported; give the identity a name",
     );
     problems.push_if(!filepath.is_empty() && !file, "file parameter must be true in order to specify filepath");
-    problems.push_if(climbs_more_than(filepath, 0), "filepath escapes the task directory");
+    problems.push_if(exceeds_parent_levels(filepath, 0), "filepath escapes the task directory");
     problems.push_if(!service_name.is_empty(), "service_name is for the identity of a service, not of a task");
     problems
 }

@@ -1,7 +1,7 @@
 //! Constraints that follow from what a job uses, added to its groups.
 //!
-//! Services of provider consul imply no constraint, because the built-in registry serves them. A job that was exported from
-//! Nomad has a constraint on Consul's version, which is removed.
+//! Services of provider consul imply no constraint, because the built-in registry serves them. A job that was exported
+//! from Nomad has a constraint on Consul's version, which is removed.
 
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use nomadd_model::Task;
 
 use crate::problems::Problems;
-use crate::template::{climbs_more_than, escapes_alloc_dir};
+use crate::template::{escapes_alloc_dir, exceeds_parent_levels};
 
 pub(crate) fn check(task: &Task) -> Problems {
     let mut problems = Problems::default();
@@ -21,7 +21,7 @@ pub(crate) fn check(task: &Task) -> Problems {
     }
     if let Some(payload) = &task.dispatch_payload {
         problems.push_if(
-            payload.file.is_empty() || climbs_more_than(&payload.file, 0),
+            payload.file.is_empty() || exceeds_parent_levels(&payload.file, 0),
             "Dispatch Payload validation failed: file must name a file below the task's local directory",
         );
     }

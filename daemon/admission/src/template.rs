@@ -79,11 +79,11 @@ fn check_change_mode(template: &Template) -> Problems {
 /// Whether a path, relative to the task directory, leads outside the allocation directory. Symbolic links are checked
 /// on the node.
 pub(crate) fn escapes_alloc_dir(path: &str) -> bool {
-    climbs_more_than(path, 1)
+    exceeds_parent_levels(path, 1)
 }
 
 /// Whether a path's `..` components lead more than the given number of levels above where it starts.
-pub(crate) fn climbs_more_than(path: &str, mut levels: usize) -> bool {
+pub(crate) fn exceeds_parent_levels(path: &str, mut levels: usize) -> bool {
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         let Some(next) = (if part == ".." { levels.checked_sub(1) } else { Some(levels + 1) }) else { return true };
         levels = next;

@@ -28,7 +28,8 @@ pub struct TlsSettings {
     pub client_cert: Option<PathBuf>,
     /// PEM file of its key (`-client-key`, `NOMAD_CLIENT_KEY`).
     pub client_key: Option<PathBuf>,
-    /// The name that the agent's certificate must have, instead of the address' host (`-tls-server-name`, `NOMAD_TLS_SERVER_NAME`).
+    /// The name that the agent's certificate must have, instead of the address' host (`-tls-server-name`,
+    /// `NOMAD_TLS_SERVER_NAME`).
     pub server_name: Option<String>,
     /// Whether the agent's certificate is checked.
     pub verification: Verification,

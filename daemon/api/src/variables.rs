@@ -52,7 +52,8 @@ impl Client {
         }
     }
 
-    /// Replaces a variable's items. With `check_index` its modify index must be that one; 0 means that it must not exist.
+    /// Replaces a variable's items. With `check_index` its modify index must be that one; 0 means that it must not
+    /// exist.
     pub async fn put_variable(
         &self,
         variable: &Variable,

@@ -47,8 +47,8 @@ pub async fn auth_url(config: &AclAuthMethodConfig, session: Session) -> Result<
     Ok(request.url().0.into())
 }
 
-/// Exchanges the code for the user's claims: those of the verified ID token, and those that only the user info has. `issuer` is
-/// the `iss` parameter of the redirect (RFC 9207), or empty.
+/// Exchanges the code for the user's claims: those of the verified ID token, and those that only the user info has.
+/// `issuer` is the `iss` parameter of the redirect (RFC 9207), or empty.
 pub async fn complete_sign_in(
     config: &AclAuthMethodConfig,
     session: Session,

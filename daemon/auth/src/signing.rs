@@ -1,6 +1,7 @@
 //! RS256 keys and the workload identities that they sign.
 //!
-//! The `rsa` crate only generates keys. Signing and verifying use `ring`, whose private-key operation takes constant time.
+//! The `rsa` crate only generates keys. Signing and verifying use `ring`, whose private-key operation takes constant
+//! time.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -266,7 +266,8 @@ impl ClientInner {
         self.never_started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
+    /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their
+    /// volumes.
     pub(crate) fn shutdown_phases(&self) -> [Vec<Arc<SharedAllocState>>; 2] {
         let allocations: Vec<Arc<SharedAllocState>> = self.lock_allocations().values().cloned().collect();
         let (plugins, others) =

@@ -234,7 +234,8 @@ const CHECKED_DRIVERS: &str = "exec,qemu,java";
 const DENIED_USERS: &str = "root,Administrator";
 
 impl ClientConfig {
-    /// Whether `client.options` (`user.denylist`, `user.checked_drivers`) forbid tasks of a driver to run as a user. Blocking.
+    /// Whether `client.options` (`user.denylist`, `user.checked_drivers`) forbid tasks of a driver to run as a user.
+    /// Blocking.
     pub fn denies_user(&self, driver: &str, user: &str) -> bool {
         let option_list = |names: &[&str], default_list: &str| {
             let configured = names.iter().find_map(|name| self.options.get(*name));

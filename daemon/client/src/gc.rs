@@ -21,8 +21,8 @@ use crate::stats;
 /// How long files are kept after the replacement is due, since it may wait for capacity.
 const REPLACEMENT_GRACE: Duration = Duration::from_secs(600);
 
-/// The servers get this many collection intervals, but at most `MAX_ORPHAN_GRACE`, to tell the node which allocations it has
-/// before orphaned directories are removed.
+/// The servers get this many collection intervals, but at most `MAX_ORPHAN_GRACE`, to tell the node which allocations
+/// it has before orphaned directories are removed.
 const ORPHAN_GRACE_INTERVALS: u32 = 10;
 const MAX_ORPHAN_GRACE: std::time::Duration = std::time::Duration::from_secs(600);
 

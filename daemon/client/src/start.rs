@@ -130,8 +130,8 @@ impl Client {
         let task_ids: Vec<TaskHandleId> = task_ids.collect();
         let cleanup_context = Arc::clone(&context);
         // This must precede the first task start, whose root file system would not be on the list. If a shutdown
-        // interrupts it, the restarted agent finishes it. It borrows `migration_and_gc_pool`, the threads for incoming disk
-        // migrations.
+        // interrupts it, the restarted agent finishes it. It borrows `migration_and_gc_pool`, the threads for incoming
+        // disk migrations.
         let remove_orphans = move || {
             cleanup_context.drivers.remove_orphans(&task_ids, |allocation| {
                 belongs_to_other_agent(&cleanup_context.config.alloc_dir, allocation)

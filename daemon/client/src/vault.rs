@@ -1,4 +1,5 @@
-//! The client of a Vault cluster: login by workload identity, renewals, and the requests of templates and `secret` blocks.
+//! The client of a Vault cluster: login by workload identity, renewals, and the requests of templates and `secret`
+//! blocks.
 
 mod lease;
 
@@ -120,7 +121,8 @@ impl Vault {
         response["lease_duration"].as_u64().ok_or(VaultError::Malformed)
     }
 
-    /// Runs a request of a template. For a KV engine of version 2, `data/` or `metadata/` is inserted where it is missing.
+    /// Runs a request of a template. For a KV engine of version 2, `data/` or `metadata/` is inserted where it is
+    /// missing.
     pub(crate) async fn query(&self, token: &str, query: &SecretQuery) -> Result<Value, VaultError> {
         let is_list = query.operation == SecretOperation::List;
         let bare_path = query.path.split('?').next().unwrap_or_default();

@@ -32,7 +32,7 @@ impl Client {
     /// Replaces the static host volumes. The servers are updated at once and new tasks use the new volumes; running
     /// tasks keep their mounts.
     pub async fn reload_host_volumes(&self, volumes: BTreeMap<String, HostVolume>) -> VolumeDiff {
-        self.0.context.storage.fingerprint_host_plugins().await;
+        self.0.context.storage.fingerprint_host_volume_plugins().await;
         let previous_node = self.0.context.node();
         let ProbedVolumes { mut available, pending } =
             fingerprint::volumes(&volumes, &previous_node.host_volumes).await;

@@ -1,7 +1,7 @@
 //! Cron expressions of periodic jobs, and their launch times.
 //!
-//! The dialect is Nomad's. Daylight saving differs on purpose: a planned time launches exactly once, also when the clocks skip
-//! or repeat it.
+//! The dialect is Nomad's. Daylight saving differs on purpose: a planned time launches exactly once, also when the
+//! clocks skip or repeat it.
 
 mod expression;
 

@@ -1,6 +1,7 @@
 //! The service catalog behind DNS and the Consul API, and the rules that both apply to its service instances.
 //!
-//! A `SubscriptionKey` names what to read, such as one service, and a `SubscriptionValue` is the result with its blocking query index.
+//! A `SubscriptionKey` names what to read, such as one service, and a `SubscriptionValue` is the result with its
+//! blocking query index.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

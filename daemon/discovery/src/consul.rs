@@ -1,4 +1,5 @@
-//! The part of Consul's HTTP API that templates, proxies and monitoring use: catalog and health, read-only, and the key-value store.
+//! The part of Consul's HTTP API that templates, proxies and monitoring use: catalog and health, read-only, and the
+//! key-value store.
 
 pub(crate) mod backend;
 mod kv;

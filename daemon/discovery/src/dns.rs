@@ -136,7 +136,8 @@ impl Responder {
         self.catalog.read(key, None).await
     }
 
-    /// Names of provider nomad are case-sensitive and those of DNS are not, so a miss is looked up in the list of names.
+    /// Names of provider nomad are case-sensitive and those of DNS are not, so a miss is looked up in the list of
+    /// names.
     async fn read_nomad_service(&self, namespace: &str, name: &str) -> Result<Arc<SubscriptionValue>, CatalogError> {
         let key = |name: &str| SubscriptionKey::NomadService { namespace: namespace.into(), name: name.into() };
         let value = self.catalog.read(key(name), None).await?;

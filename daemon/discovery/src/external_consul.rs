@@ -1,5 +1,5 @@
-//! The client of an external Consul: a [`CacheSource`] of data for the agent's cache of watched services and keys, and the
-//! registration of services with Consul's agent.
+//! The client of an external Consul: a [`CacheSource`] of data for the agent's cache of watched services and keys, and
+//! the registration of services with Consul's agent.
 
 mod http;
 mod register;

@@ -65,7 +65,8 @@ impl Route {
 
 async fn configure(listeners: &Listeners) -> Result<Option<Route>, Error> {
     let bus = zbus::Connection::system().await.map_err(Box::new)?;
-    // resolved takes a link's index. In another network namespace than resolved's, that would name one of the host's links.
+    // resolved takes a link's index. In another network namespace than resolved's, that would name one of the host's
+    // links.
     let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/net")).ok();
     if namespace("1") != namespace("self") {
         return Ok(None);

@@ -41,7 +41,8 @@ pub fn is_inherited(name: &str, driver: &str, user: &str) -> bool {
     }
 }
 
-/// The variables that [`set_login_variables`] has set. The client interpolates before the user is known, so references to them remain.
+/// The variables that [`set_login_variables`] has set. The client interpolates before the user is known, so references
+/// to them remain.
 #[derive(Debug, Default)]
 pub(crate) struct LoginVariables(Vec<(&'static str, String)>);
 

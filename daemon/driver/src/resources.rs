@@ -125,7 +125,7 @@ mod tests {
             ResourceOptions::read(&ConfigReader::before_interpolation("d", &KEYS, config).unwrap()).map(drop)
         };
         let uninterpolated = json!({"nice": "${meta.nice}", "ulimit": {"nofile": "${meta.files}"},
-            "io_read_iops_max": {"${meta.disk}": "5", "/srv": "${meta.most}"}});
+            "io_read_iops_max": {"${meta.disk}": "5", "/srv": "${meta.max_iops}"}});
         assert_eq!(check(&uninterpolated), Ok(()));
         assert!(check(&json!({"io_write_bandwidth_max": {"/srv": "x"}})).is_err());
         assert_eq!(

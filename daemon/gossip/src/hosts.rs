@@ -213,8 +213,9 @@ impl HostGossipPool {
         Ok(())
     }
 
-    /// Joins the seeds that are not known as alive and that datagrams reach in both directions. A host that cannot be reached
-    /// stays out, since it would suspect every member and be suspected by them. Returns whether any seed is a member now.
+    /// Joins the seeds that are not known as alive and that datagrams reach in both directions. A host that cannot be
+    /// reached stays out, since it would suspect every member and be suspected by them. Returns whether any seed is a
+    /// member now.
     pub async fn join(&self, seeds: &[SocketAddr]) -> bool {
         let Some(gossip) = self.gossip() else { return false };
         let alive = gossip.members_where(|member| member.status == Status::Alive && seeds.contains(&member.address));

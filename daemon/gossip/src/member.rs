@@ -62,8 +62,8 @@ pub struct Member {
 }
 
 impl Member {
-    /// The status for the API. A live member shows as `leaving` after `force-leave`, as in Nomad. [`Self::status`] stays
-    /// `alive`, so that a mistyped name cannot remove a healthy server from Raft.
+    /// The status for the API. A live member shows as `leaving` after `force-leave`, as in Nomad. [`Self::status`]
+    /// stays `alive`, so that a mistyped name cannot remove a healthy server from Raft.
     pub const fn reported_status(&self) -> Status {
         if self.force_leave_pending { Status::Leaving } else { self.status }
     }

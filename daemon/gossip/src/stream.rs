@@ -276,12 +276,12 @@ mod tests {
         };
         let dialling = async {
             let mut session = Session::dial(a, test_keyring.clone()).await.unwrap();
-            session.send(b"order").await.unwrap();
+            session.send(b"payload").await.unwrap();
             session
         };
         let accepting = async {
             let mut session = Session::accept(b, test_keyring.clone()).await.unwrap();
-            assert_eq!(session.receive(100).await.unwrap(), b"order");
+            assert_eq!(session.receive(100).await.unwrap(), b"payload");
         };
         let (recorded, _dialled, ()) = tokio::join!(recording, dialling, accepting);
         assert_eq!(recorded[4], crate::seal::ENCRYPTED);

@@ -103,7 +103,8 @@ impl Node {
 pub enum NumberMode {
     /// As `Node::Number`.
     AsValues,
-    /// As `Node::Text` with the digits of the file, so that `1.10` and `0123` lose nothing. Fractions in JSON stay numbers.
+    /// As `Node::Text` with the digits of the file, so that `1.10` and `0123` lose nothing. Fractions in JSON stay
+    /// numbers.
     AsWritten,
 }
 

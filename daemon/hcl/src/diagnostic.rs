@@ -1,7 +1,7 @@
 //! Errors with a position, a source line and a suggestion.
 //!
-//! `SpanDiagnostic` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has Nomad's
-//! format.
+//! `SpanDiagnostic` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has
+//! Nomad's format.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -103,7 +103,8 @@ fn net_brackets(tokens: &[Token<'_>]) -> isize {
     tokens.iter().map(Token::nesting_delta).sum()
 }
 
-/// The depth of a line that opens `net` brackets more than it closes. One line indents by one level, however many it opens.
+/// The depth of a line that opens `net` brackets more than it closes. One line indents by one level, however many it
+/// opens.
 fn indent_depth(open_brackets: &mut Vec<isize>, mut net: isize) -> usize {
     if net > 0 {
         open_brackets.push(net);

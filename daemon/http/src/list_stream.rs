@@ -73,7 +73,8 @@ enum Stage {
     Done,
 }
 
-/// Returns the list as a streamed body. `serialize_entry` serializes the entry for a key, or returns `None` if there is none.
+/// Returns the list as a streamed body. `serialize_entry` serializes the entry for a key, or returns `None` if there is
+/// none.
 pub(crate) fn body<K, W>(
     tasks: &Tasks,
     state: Arc<State>,

@@ -27,7 +27,8 @@ string_enum! {
 }
 
 api_struct! {
-    /// A `depends_on` block. In a group, the name means a group of the same job if there is one; otherwise a job of the namespace.
+    /// A `depends_on` block. In a group, the name means a group of the same job if there is one; otherwise a job of the
+    /// namespace.
     pub struct Dependency {
         pub name: SharedStr = "Name",
         pub condition: DependencyCondition = "Condition",

@@ -43,8 +43,8 @@ pub fn complete<T: Field + Default + Serialize>(object: &mut Object, key: &str) 
 pub struct Key<'de>(Cow<'de, str>);
 
 impl Key<'_> {
-    /// The position of the name in `field_names`, ignoring case, or their count if it is unknown. `next` is the expected
-    /// position, because fields usually arrive in declaration order.
+    /// The position of the name in `field_names`, ignoring case, or their count if it is unknown. `next` is the
+    /// expected position, because fields usually arrive in declaration order.
     pub fn position_in(&self, field_names: &[&str], next: &mut usize) -> usize {
         let (before, after) = field_names.split_at_checked(*next).unwrap_or((field_names, &[]));
         let find_in = |names: &[&str]| names.iter().position(|name| *name == self.0);

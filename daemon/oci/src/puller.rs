@@ -42,8 +42,8 @@ pub struct Puller {
 /// Held while an image is pulled. Stores the outcome of the last pull.
 type ImageLock = tokio::sync::Mutex<Option<PullOutcome>>;
 
-/// The result of a pull, shared with tasks that requested the image before the pull started. `start_sequence` is a value of
-/// `Puller::sequence`.
+/// The result of a pull, shared with tasks that requested the image before the pull started. `start_sequence` is a
+/// value of `Puller::sequence`.
 #[derive(Debug)]
 struct PullOutcome {
     start_sequence: u64,

@@ -119,7 +119,7 @@ type ApplyItem = (Entry, Option<ApplyResponder<RaftTypes>>);
 
 /// Whether anything can be subscribed to the changes of applied entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Subscribers {
+pub(crate) enum EventSubscribers {
     /// Raft is still starting, so events and watch keys need not be collected.
     Absent,
     /// Holders of the handle may be subscribed.
@@ -127,7 +127,7 @@ pub(crate) enum Subscribers {
 }
 
 enum Work {
-    Apply { entries: Vec<ApplyItem>, subscribers: Subscribers, done: oneshot::Sender<io::Result<()>> },
+    Apply { entries: Vec<ApplyItem>, subscribers: EventSubscribers, done: oneshot::Sender<io::Result<()>> },
     Install { applied: Box<AppliedState>, done: oneshot::Sender<io::Result<()>> },
 }
 
@@ -208,7 +208,7 @@ impl Fsm {
         })?
     }
     /// Applies entries that have no waiting proposer.
-    pub(crate) async fn replay(&self, entries: Vec<Entry>, subscribers: Subscribers) -> io::Result<()> {
+    pub(crate) async fn replay(&self, entries: Vec<Entry>, subscribers: EventSubscribers) -> io::Result<()> {
         let entries = entries.into_iter().map(|entry| (entry, None)).collect();
         self.submit(|done| Work::Apply { entries, subscribers, done }).await
     }
@@ -253,7 +253,7 @@ impl Applier {
                 let started = Instant::now();
                 let result = self.apply(entries, subscribers);
                 // Startup replays thousands of entries at a time, which would distort this latency metric.
-                if subscribers == Subscribers::Present {
+                if subscribers == EventSubscribers::Present {
                     metrics::histogram!("nomad.raft.fsm.apply").record(started.elapsed().as_secs_f64() * 1e3);
                 }
                 // The caller is gone if openraft is restarting.
@@ -272,7 +272,7 @@ impl Applier {
         }
     }
 
-    fn apply(&mut self, entries: Vec<ApplyItem>, subscribers: Subscribers) -> io::Result<()> {
+    fn apply(&mut self, entries: Vec<ApplyItem>, subscribers: EventSubscribers) -> io::Result<()> {
         if let Some(reason) = self.published.halt_reason.get() {
             return Err(io::Error::other(reason.to_string()));
         }
@@ -306,7 +306,7 @@ impl Applier {
                     }
                     Ok(Some(DecodedEntry::Command(now, command))) => {
                         let applied = self.state.apply(index, now, command);
-                        if subscribers == Subscribers::Present {
+                        if subscribers == EventSubscribers::Present {
                             changes.extend(applied.changes);
                             if !applied.events.is_empty() || !applied.node_notifications.is_empty() {
                                 let (events, node_updates) = (applied.events.into(), applied.node_notifications.into());
@@ -384,7 +384,8 @@ impl Applier {
     }
 }
 
-/// The stored form of a command: when it was proposed (ns since 1970, 8 bytes little-endian), then the command's own encoding.
+/// The stored form of a command: when it was proposed (ns since 1970, 8 bytes little-endian), then the command's own
+/// encoding.
 pub(crate) fn encode_command(now: Time, command: &Command) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mut stored = Vec::with_capacity(512);
     stored.extend_from_slice(&now.0.to_le_bytes());
@@ -443,7 +444,7 @@ mod tests {
         let published = Arc::new(PublishedState::new(AppliedState::default()));
         let mut events = published.events.subscribe();
         let fsm = Fsm::start(Arc::clone(&published), Arc::new(snapshots), Clock::manual(), true).unwrap();
-        for (index, subscribers) in [(1, Subscribers::Absent), (2, Subscribers::Present)] {
+        for (index, subscribers) in [(1, EventSubscribers::Absent), (2, EventSubscribers::Present)] {
             let node = Arc::new(Node { id: NodeId([index; 16]), ..Node::default() });
             let command = Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() });
             let stored = encode_command(Time(1), &command).unwrap();

@@ -313,8 +313,8 @@ impl Raft {
     pub fn is_leader(&self) -> bool {
         self.0.shared.is_leader()
     }
-    /// The time since the last contact with the leader: zero on the leader, and the huge `NEVER` before the first
-    /// contact.
+    /// The time since the last contact with the leader: zero on the leader, and the huge `NEVER_CONTACTED` before the
+    /// first contact.
     pub fn last_contact(&self) -> Duration {
         self.0.shared.last_contact()
     }

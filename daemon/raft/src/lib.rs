@@ -16,8 +16,8 @@
 //! | `raft-log` | Writes and syncs queued entries as one batch |
 //! | `raft-apply` | Applies entries, publishes the state, responds to proposers and wakes watchers |
 //!
-//! With `Runtime::simulated` there are no threads: all work runs inline, with the runtime's random source and tokio's virtual
-//! time.
+//! With `Runtime::simulated` there are no threads: all work runs inline, with the runtime's random source and tokio's
+//! virtual time.
 
 pub mod archive;
 mod async_runtime;

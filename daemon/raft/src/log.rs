@@ -5,11 +5,11 @@
 //! `node.rs` reopens the log from disk. `log/store.rs` implements openraft's traits and `log/segments.rs` the files.
 
 mod check;
+#[cfg(test)]
+mod conformance_tests;
 pub(crate) mod record;
 pub(crate) mod segments;
 mod store;
-#[cfg(test)]
-mod suite;
 mod synced;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -149,9 +149,9 @@ impl Drop for WriterHandle {
 }
 
 impl Log {
-    /// Opens the log in a directory and starts its writer. Entries that `published_state` shows as applied are dropped from
-    /// memory, `growth_notify` is notified after each given number of bytes, and `last_synced` tracks the durable end of
-    /// the log.
+    /// Opens the log in a directory and starts its writer. Entries that `published_state` shows as applied are dropped
+    /// from memory, `growth_notify` is notified after each given number of bytes, and `last_synced` tracks the durable
+    /// end of the log.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -513,6 +513,7 @@ impl LogShared {
         }
     }
 
+    /// Discards all entries. The log continues after `previous`.
     fn reset(&self, segments: &mut Segments, previous: LogId, done: oneshot::Sender<io::Result<()>>) {
         let result = match self.write_failure() {
             Some(error) => Err(error),

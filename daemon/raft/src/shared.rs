@@ -199,7 +199,8 @@ impl NodeShared {
         let mut contact = self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner);
         *contact = contact.max(Some(at));
     }
-    /// The time since the last contact with the leader: zero on the leader, and `NEVER_CONTACTED` before the first contact.
+    /// The time since the last contact with the leader: zero on the leader, and `NEVER_CONTACTED` before the first
+    /// contact.
     pub(crate) fn last_contact(&self) -> Duration {
         if self.leadership.borrow().is_leader {
             return Duration::ZERO;
@@ -208,8 +209,8 @@ impl NodeShared {
         contact.map_or(NEVER_CONTACTED, |at| at.elapsed())
     }
 
-    /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so [`Self::is_leader`]
-    /// turns false slightly earlier.
+    /// Starts a leadership transfer. openraft rejects writes from then on, well before the election, so
+    /// [`Self::is_leader`] turns false slightly earlier.
     pub(crate) async fn start_leadership_transfer(&self, core: &Core, to: ServerId) -> Result<(), Fatal<RaftTypes>> {
         let term = self.leadership.borrow().term;
         *self.leadership_transfer.lock().unwrap_or_else(PoisonError::into_inner) = Some((term, Instant::now()));

@@ -1,7 +1,7 @@
 //! The connection to a server: calls, server-push subscriptions and tunnels (duplex byte streams that carry HTTP).
 //!
-//! [`InProcessConnection`] connects the client and server of one agent. It still carries encoded bytes, so that it behaves like a
-//! network connection.
+//! [`InProcessConnection`] connects the client and server of one agent. It still carries encoded bytes, so that it
+//! behaves like a network connection.
 
 use std::sync::Arc;
 

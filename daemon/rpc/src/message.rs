@@ -94,7 +94,8 @@ api_struct! {
         /// The HTTP address that the agent registered. It receives nothing once another agent has registered the node.
         /// Earlier releases leave it empty.
         pub address: SharedStr = "Address",
-        /// The allocations that the node already has; see `NodeAllocations::unchanged`. Earlier releases leave it empty.
+        /// The allocations that the node already has; see `NodeAllocations::unchanged`. Earlier releases leave it
+        /// empty.
         pub known_allocations: Vec<KnownAllocation> = "Known",
     }
 
@@ -221,8 +222,8 @@ api_struct! {
         pub probe_address: SharedStr = "Probe",
         /// Asks only for the list of all nodes that the server is in contact with.
         pub list_all: bool = "All",
-        /// With `list_all`: nodes last modified at or before this index may still reconnect after a leaderless period; 0 for
-        /// none.
+        /// With `list_all`: nodes last modified at or before this index may still reconnect after a leaderless period;
+        /// 0 for none.
         pub reconnect_grace_index: u64 = "Awaited",
     }
 

@@ -100,10 +100,11 @@ methods! {
     KeyringWrap = "keyring-wrap", Call, Server, SMALL_REQUEST;
     /// `NodeConnectionRequest` → `NodeConnectionResponse`: asks whether a server holds a node's control stream.
     NodeConnection = "node-here", Call, Server, SMALL_REQUEST;
-    /// `NodeUnresponsiveRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or stopped
-    /// responding.
+    /// `NodeUnresponsiveRequest` → `Acknowledged`: a server reports to the leader that a node's stream closed or
+    /// stopped responding.
     NodeUnresponsive = "node-silent", Call, Server, SMALL_REQUEST;
-    /// A subscription to a service or variable: `NodeWatchRequest` → a stream of `SubscriptionValue`, the current one first.
+    /// A subscription to a service or variable: `NodeWatchRequest` → a stream of `SubscriptionValue`, the current one
+    /// first.
     NodeWatch = "node-watch", Subscription, Node, SMALL_REQUEST;
     /// `VolumeClaimRequest` → `VolumeClaimResponse`.
     VolumeClaim = "volume-claim", Call, Node, SMALL_REQUEST;
@@ -119,7 +120,7 @@ methods! {
     NodeWitness = "node-witness", Call, Node, SMALL_REQUEST;
     /// `hosts::Credentials` → `Vec<Host>`: the members of that gossip pool that this server knows.
     NodeHosts = "node-hosts", Call, Node, SMALL_REQUEST;
-    /// `hosts::WitnessRequest` → `Vec<hosts::Observation>`: the nodes connected to this server probe a host.
+    /// `hosts::WitnessRequest` → `Vec<hosts::WitnessObservation>`: the nodes connected to this server probe a host.
     WitnessRelay = "witness-relay", Call, Server, SMALL_REQUEST;
     /// `NodeIdentityRequest` → `NodeIdentityResponse`.
     NodeSignIdentity = "node-sign-identity", Call, Node, SMALL_REQUEST;

@@ -1,7 +1,7 @@
 //! The peer of a connection: its address, its authenticated identity, and how its connection closed.
 //!
-//! The listener or an `InProcessConnection` connection creates it and services read it. The `method` module defines which role
-//! may call which method.
+//! The listener or an `InProcessConnection` connection creates it and services read it. The `method` module defines
+//! which role may call which method.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! TLS configuration: the agent's certificate, its trusted CAs, and peer identities. All can be reloaded at run time.
 //!
-//! RPC uses mutual TLS 1.3. HTTPS ([`HttpsTlsConfig`]) also allows TLS 1.2 and requires client certificates only if configured
-//! to.
+//! RPC uses mutual TLS 1.3. HTTPS ([`HttpsTlsConfig`]) also allows TLS 1.2 and requires client certificates only if
+//! configured to.
 
 mod diagnosis;
 mod files;

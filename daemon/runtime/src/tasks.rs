@@ -149,7 +149,8 @@ impl Tasks {
         })
     }
 
-    /// Starts a named loop that the agent cannot do without: if it returns or panics, the agent shuts down with an error.
+    /// Starts a named loop that the agent cannot do without: if it returns or panics, the agent shuts down with an
+    /// error.
     pub fn spawn_critical(
         &self,
         kind: TaskKind,
@@ -164,7 +165,8 @@ impl Tasks {
         });
     }
 
-    /// Starts a named loop that rebuilds its state when it starts: if it returns or panics, that is logged and it is started again.
+    /// Starts a named loop that rebuilds its state when it starts: if it returns or panics, that is logged and it is
+    /// started again.
     pub fn spawn_restarting<F>(&self, kind: TaskKind, name: &'static str, start: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,

@@ -14,7 +14,8 @@ pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
 /// Decides which groups of one job may be placed. `DependencyGates` holds the state of each `depends_on` block.
 pub(crate) struct DependencyCheck {
     dependency_states: DependencyGates,
-    /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed itself.
+    /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed
+    /// itself.
     is_parent: bool,
 }
 

@@ -533,7 +533,8 @@ impl SystemGroupPlacer<'_, '_, '_> {
         choice
     }
 
-    /// How many more nodes get a canary; `None` if the group does not wait for a promotion. A canary replaces its node's allocation.
+    /// How many more nodes get a canary; `None` if the group does not wait for a promotion. A canary replaces its
+    /// node's allocation.
     fn missing_canaries(
         &self,
         partitioned: &AllocationsByAction,

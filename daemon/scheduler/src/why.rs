@@ -108,7 +108,8 @@ fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
 #[derive(Clone, Copy)]
 struct GroupStatus<'a> {
     allocations: &'a [Arc<Allocation>],
-    /// Whether a blocked evaluation waits to place the group. During an update this can hold although no allocation is missing.
+    /// Whether a blocked evaluation waits to place the group. During an update this can hold although no allocation is
+    /// missing.
     is_blocked: bool,
 }
 
@@ -464,9 +465,10 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
                 findings.push((format!(" failed: {}", allocation.client_description), None));
             }
             let policy = reschedule::policy(state.job_for_allocation(allocation).map(|job| &**job), allocation);
-            let failed_with_deployment = deployment::failed_with_deployment(current_deployment(state, job), allocation);
+            let never_healthy_in_failed_deployment =
+                deployment::never_healthy_in_failed_deployment(current_deployment(state, job), allocation);
             match reschedule::next_reschedule_time(policy, allocation, reschedule::failed_at(allocation)) {
-                _ if failed_with_deployment && !job.kind.is_system() => {
+                _ if never_healthy_in_failed_deployment && !job.kind.is_system() => {
                     let text = " stays failed: its deployment has failed; submit a changed version";
                     findings.push((text.to_owned(), None));
                 }

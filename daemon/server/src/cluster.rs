@@ -408,8 +408,8 @@ impl Cluster {
         self.0.health_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reconciles the Raft configuration with gossip, and returns the failures. A failure that is already in `previous_failures`
-    /// is not logged again.
+    /// Reconciles the Raft configuration with gossip, and returns the failures. A failure that is already in
+    /// `previous_failures` is not logged again.
     async fn reconcile(&self, previous_failures: &BTreeSet<String>) -> BTreeSet<String> {
         let server = &self.0.server;
         let (settings, now) = (server.autopilot_settings(), server.monotonic_now());

@@ -1,4 +1,5 @@
-//! Workload identities: signed for the node that runs an allocation, verified for the API, and published for other systems.
+//! Workload identities: signed for the node that runs an allocation, verified for the API, and published for other
+//! systems.
 
 mod claims;
 

@@ -63,7 +63,8 @@ pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> Endpoi
     prefix_among_visible(state, namespace, request, &|_| true)
 }
 
-/// [`prefix`] among what the caller may see. Hidden objects do not count towards the limit, or truncation would reveal them.
+/// [`prefix`] among what the caller may see. Hidden objects do not count towards the limit, or truncation would reveal
+/// them.
 pub fn prefix_among_visible(
     state: &State,
     namespace: &str,

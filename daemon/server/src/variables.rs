@@ -44,7 +44,8 @@ pub fn read(
     read_decrypted(server, state, namespace, path)
 }
 
-/// Creates a variable or replaces all its items. With `cas` it must have that modify index, and 0 means that it must not exist.
+/// Creates a variable or replaces all its items. With `cas` it must have that modify index, and 0 means that it must
+/// not exist.
 pub async fn put(
     server: &Server,
     _caller: &Caller,

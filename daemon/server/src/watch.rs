@@ -1,6 +1,6 @@
 //! Subscriptions to services, nodes, variables, KV and grants (the resolved permissions of an ACL token or a task): the
-//! data behind templates, DNS, Consul's catalog API and the access control of client agents. A `SubscriptionKey` names what is
-//! subscribed to. With ACLs on, a node gets only the secrets that one of its tasks may read.
+//! data behind templates, DNS, Consul's catalog API and the access control of client agents. A `SubscriptionKey` names
+//! what is subscribed to. With ACLs on, a node gets only the secrets that one of its tasks may read.
 
 use std::sync::Arc;
 
@@ -71,8 +71,9 @@ impl Subscription {
         Self { watcher: server.watch(keys), server, key, limiting_node, last_read: None, last_sent_hash: None }
     }
 
-    /// The current value at the first call, and then each value that differs from the one before. A value that cannot be
-    /// decrypted, or may no longer be read, is not reported as missing: the subscriber keeps what it has. Cancel-safe.
+    /// The current value at the first call, and then each value that differs from the one before. A value that cannot
+    /// be decrypted, or may no longer be read, is not reported as missing: the subscriber keeps what it has.
+    /// Cancel-safe.
     pub async fn next(&mut self) -> SubscriptionValue {
         loop {
             match self.read_change() {

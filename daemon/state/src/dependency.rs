@@ -25,8 +25,8 @@ pub struct DependencyGates {
 }
 
 impl DependencyGates {
-    /// Whether a group may be placed (`Met`), has to wait, or will never run. Only groups of batch jobs fail: a service waits until
-    /// its dependency is run again.
+    /// Whether a group may be placed (`Met`), has to wait, or will never run. Only groups of batch jobs fail: a service
+    /// waits until its dependency is run again.
     pub fn state_for_group(&self, group: &str) -> DependencyState {
         self.closed.get(group).copied().unwrap_or(DependencyState::Met)
     }

@@ -1,6 +1,7 @@
 //! The values that nodes subscribe to, and the watch keys that announce their changes.
 //!
-//! A `SubscriptionKey` names one such value. A `WatchKey` names a table or an object whose change wakes blocking queries.
+//! A `SubscriptionKey` names one such value. A `WatchKey` names a table or an object whose change wakes blocking
+//! queries.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

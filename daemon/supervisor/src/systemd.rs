@@ -233,7 +233,8 @@ impl Systemd {
                 }
                 Err(error) if error.has_name("UnitExists") => {
                     match (self.belongs_to_task(unit, &spec.id).await, attempts) {
-                        // An earlier attempt succeeded but its response was lost. That unit has this connection's socket.
+                        // An earlier attempt succeeded but its response was lost. That unit has this connection's
+                        // socket.
                         (Some(true), Attempts::Retried) => break,
                         (Some(true) | None, _) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
                         _ => return Ok(None),

@@ -1,4 +1,5 @@
-//! Reads an `artifact` block: `[GETTER::]URL[//SUBDIRECTORY][?OPTIONS]`, its options and its mode, in go-getter's grammar.
+//! Reads an `artifact` block: `[GETTER::]URL[//SUBDIRECTORY][?OPTIONS]`, its options and its mode, in go-getter's
+//! grammar.
 //!
 //! No error repeats the source or the value of an option that may be a secret.
 

@@ -23,8 +23,8 @@ use crate::value::{Map, Value};
 
 /// A template function. A piped value is its last argument.
 ///
-/// The tables declare one by its number of arguments: `fixed_arity` (a fixed number), `arity_range` (a minimum and a maximum) or
-/// `variadic` (a minimum only).
+/// The tables declare one by its number of arguments: `fixed_arity` (a fixed number), `arity_range` (a minimum and a
+/// maximum) or `variadic` (a minimum only).
 pub(crate) struct Function {
     name: &'static str,
     min_arguments: usize,
@@ -169,7 +169,7 @@ impl<'a> Call<'a> {
     }
 
     /// A non-negative count argument, at most `MAX_GENERATED_ITEMS`.
-    pub fn count_argument(&self, index: usize) -> CallResult<usize> {
+    pub fn argument_as_count(&self, index: usize) -> CallResult<usize> {
         let count = usize::try_from(self.int(index)?).ok().filter(|count| *count <= MAX_GENERATED_ITEMS);
         count.ok_or_else(|| CallError(format!("argument {} must be between 0 and {MAX_GENERATED_ITEMS}", index + 1)))
     }

@@ -119,7 +119,7 @@ impl Value {
     }
 
     /// A record that implements Go's `Stringer` and prints as `text`.
-    pub fn stringer_record(type_name: &'static str, text: &str, fields: Vec<(&'static str, Value)>) -> Self {
+    pub fn record_with_display_text(type_name: &'static str, text: &str, fields: Vec<(&'static str, Value)>) -> Self {
         Self::Record(Rc::new(Record { type_name, fields, display_text: Some(text.into()) }))
     }
 
@@ -128,7 +128,7 @@ impl Value {
         let metadata = parent.field("Metadata").unwrap_or(Self::Nil);
         let fields =
             vec![("Key", key.into()), ("Value", value.into()), ("Metadata", metadata), ("Parent", parent.clone())];
-        Self::stringer_record(VARIABLE_ITEM_TYPE, value, fields)
+        Self::record_with_display_text(VARIABLE_ITEM_TYPE, value, fields)
     }
 
     pub fn from_bytes(bytes: Vec<u8>) -> Self {

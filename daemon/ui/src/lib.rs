@@ -20,8 +20,8 @@ pub struct Asset {
 
 /// The policy that the UI is written for: scripts and connections come from the agent alone.
 ///
-/// Inline styles are allowed because xterm.js creates `<style>` elements and has no way to give them a nonce. They cannot
-/// leak anything, since no other host may be contacted.
+/// Inline styles are allowed because xterm.js creates `<style>` elements and has no way to give them a nonce. They
+/// cannot leak anything, since no other host may be contacted.
 pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 

@@ -103,7 +103,7 @@ pub async fn fast_log() {
         workload,
     );
     print_result(
-        "UI: following a log, longest frame of a second",
+        "UI: following a log, longest frame time in each second",
         "ms",
         GoalDirection::Lower,
         &samples["pauses"],

@@ -1,4 +1,5 @@
-//! Task drivers: mount points in an exec task's root, the task user's variables, and the message for a rejected `ulimit`.
+//! Task drivers: mount points in an exec task's root, the task user's variables, and the message for a rejected
+//! `ulimit`.
 
 use std::path::Path;
 

@@ -41,7 +41,7 @@ async fn fork_bombs_memory_hogs_and_tasks_ignoring_sigterm_are_killed_and_cleane
         return;
     }
     let registry = Registry::start().await;
-    let image = registry.push("rude:1", "", &[]);
+    let image = registry.push("hostile:1", "", &[]);
     let bomb = "bomb() { bomb | bomb & }\nbomb\nwhile :; do sleep 0.1; done";
     let memory_hog = "x=0123456789abcdef; while :; do x=$x$x; done";
     let ignores_term = "trap '' TERM; (trap '' TERM; while :; do sleep 0.1; done) & while :; do sleep 0.1; done";
@@ -56,8 +56,8 @@ async fn fork_bombs_memory_hogs_and_tasks_ignoring_sigterm_are_killed_and_cleane
     for (name, script, extra) in [
         ("limited", bomb, "pids_limit = 40"),
         ("bomb", bomb, ""),
-        ("deaf", ignores_term, ""),
-        ("deaf-init", ignores_term, "init = true"),
+        ("ignores-term", ignores_term, ""),
+        ("ignores-term-init", ignores_term, "init = true"),
     ] {
         run_job(&agent, name, &build_job(name, script, extra)).await;
         // A fork bomb may starve its own shell of processes, so the task can exit at any time.

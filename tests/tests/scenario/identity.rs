@@ -1,4 +1,5 @@
-//! Workload identities on a real agent: files and variables, renewal, the Task API, `secret` blocks, and what templates may read.
+//! Workload identities on a real agent: files and variables, renewal, the Task API, `secret` blocks, and what templates
+//! may read.
 
 pub mod support;
 

@@ -1,6 +1,7 @@
 //! Job files for the end-to-end tests. They need few resources, so that many fit on a node.
 
-/// A service job that runs one shell script under raw_exec and is healthy at once. `group_blocks` is added to the group.
+/// A service job that runs one shell script under raw_exec and is healthy at once. `group_blocks` is added to the
+/// group.
 pub fn service_hcl(name: &str, count: usize, group_blocks: &str, script: &str) -> String {
     job_hcl(name, "service", count, &format!("update {{\n  min_healthy_time = \"0s\"\n}}\n{group_blocks}"), script)
 }

@@ -1,4 +1,5 @@
-//! Task lifecycle with the real binaries: hanging poststop tasks, missing host volumes, the agent's log, the size of client state.
+//! Task lifecycle with the real binaries: hanging poststop tasks, missing host volumes, the agent's log, the size of
+//! client state.
 
 use std::path::Path;
 

@@ -17,7 +17,7 @@ pub struct ResolvedJob {
 }
 
 impl ResolvedJob {
-    /// Returns the API path of the job or of a subresource: `path("")`, `path("/versions")`.
+    /// Returns the API path of the job or of a subresource: `api_path("")`, `api_path("/versions")`.
     pub fn api_path(&self, subpath: &str) -> String {
         format!("/v1/job/{}{subpath}", nomadd_api::encode_path_segment(&self.id))
     }

@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use crate::context::Context;
 use crate::failure::{CommandResult, Failure, format_error_chain};
 
-/// How long a command has between SIGTERM and SIGKILL. Servers keep a lock for twice its TTL, and a TTL is at least 10 s.
+/// How long a command has between SIGTERM and SIGKILL. Servers keep a lock for twice its TTL, and a TTL is at least 10
+/// s.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a failed renewal is retried.
 const RENEW_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -30,7 +30,8 @@ pub enum VolumeSpec {
     Host(Box<HostVolume>),
 }
 
-/// Parses a file. What depends on the cluster, or on whether the volume is created or registered, is left to the servers.
+/// Parses a file. What depends on the cluster, or on whether the volume is created or registered, is left to the
+/// servers.
 pub fn parse(name: &str, text: &str) -> Result<VolumeSpec, Failure> {
     let mut fields = SpecFields::parse_keeping_number_text(name, text)?;
     let spec = match fields.take_choice("type", &["csi", "host"])?.as_deref() {

@@ -213,7 +213,8 @@ fn ignored_check_keys(check: &ServiceCheck, service: &Service) -> Vec<(&'static 
     unused
 }
 
-/// Whether a container's configuration has options for a Docker log driver: `logging { config { … } }`, as a block or a list.
+/// Whether a container's configuration has options for a Docker log driver: `logging { config { … } }`, as a block or a
+/// list.
 fn has_log_driver_options(config: &Map<String, Value>) -> bool {
     let blocks = |value: &Value| value.as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
     let logging = config.get("logging").map(blocks).unwrap_or_default();

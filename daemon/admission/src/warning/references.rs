@@ -208,7 +208,8 @@ impl Scope<'_> {
     }
 }
 
-/// The names in a field's references. Shell and regex syntax such as `${A:-b}` or `${1}` is meant for the task, and is skipped.
+/// The names in a field's references. Shell and regex syntax such as `${A:-b}` or `${1}` is meant for the task, and is
+/// skipped.
 fn reference_names<'a>(field: &Field<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
     let (text, has_escapes) = (field.text, matches!(field.kind, FieldKind::Config | FieldKind::ShellScript));
     text.match_indices("${").filter_map(move |(start, _)| {

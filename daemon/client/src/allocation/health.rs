@@ -10,7 +10,7 @@ use crate::allocation::task::{TaskStateMachine, shift_time};
 
 /// The parameters of a health evaluation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HealthRules {
+pub struct HealthInputs {
     /// How long all tasks must have run.
     pub min_healthy: Duration,
     /// When the allocation becomes unhealthy unless it is healthy.
@@ -21,7 +21,7 @@ pub struct HealthRules {
     pub checks_passing_since: Option<Time>,
 }
 
-impl HealthRules {
+impl HealthInputs {
     /// The rules of an `update` block for an allocation that started at `start_time`; `None` for manual health checks.
     pub fn from_update(update: &UpdateStrategy, start_time: Time) -> Option<Self> {
         (update.health_check != "manual").then(|| Self {
@@ -64,7 +64,7 @@ impl ChecksHealth {
     }
 
     /// The message for checks that have not passed for long enough by the deadline.
-    pub fn unhealthy_reason(&self, rules: &HealthRules, now: Time) -> Option<String> {
+    pub fn unhealthy_reason(&self, rules: &HealthInputs, now: Time) -> Option<String> {
         let services = if self.unhealthy.is_empty() { &self.last_unhealthy } else { &self.unhealthy };
         let misses_deadline =
             rules.checks_passing_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
@@ -88,7 +88,7 @@ pub enum Health {
 }
 
 /// Evaluates the health of an allocation's tasks. A task's `rules` are its settings from the job.
-pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskStateMachine>, now: Time) -> Health {
+pub fn evaluate<'a>(rules: &HealthInputs, tasks: impl Iterator<Item = &'a TaskStateMachine>, now: Time) -> Health {
     let mut since = rules.checks_passing_since;
     for task in tasks {
         let state = task.state();
@@ -111,7 +111,7 @@ pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskSta
 }
 
 /// Why a task makes its allocation unhealthy, in Nomad's words; `None` when it does not.
-pub fn unhealthy_reason(rules: &HealthRules, task: &TaskStateMachine) -> Option<String> {
+pub fn unhealthy_reason(rules: &HealthInputs, task: &TaskStateMachine) -> Option<String> {
     let (state, healthy_deadline) = (task.state(), rules.healthy_deadline);
     match (task.rules().role, state.state) {
         (LifecycleRole::Poststop, _) => None,

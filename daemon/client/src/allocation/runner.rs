@@ -222,7 +222,8 @@ impl AllocRunner {
             let suspended = self.is_ready_for_host_shutdown();
             if suspended || self.state_machine.is_done() && self.unconfirmed_inputs.is_empty() {
                 self.persist().await;
-                // This precedes the report, so that the ports are free when servers learn that the allocation is terminal.
+                // This precedes the report, so that the ports are free when servers learn that the allocation is
+                // terminal.
                 Box::pin(self.postrun(if suspended { PostrunReason::HostShutdown } else { PostrunReason::Terminal }))
                     .await;
             } else {

@@ -16,7 +16,7 @@ use nomadd_model::{
 };
 
 use self::force_stop::ForceStopState;
-use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
+use crate::allocation::health::{self, ChecksHealth, Health, HealthInputs};
 use crate::allocation::rules::{GroupRules, HealthPurpose, LifecycleRole, TaskRules};
 use crate::allocation::task::{
     Action, KillMode, Phase, RestartMode, StoredTask, TaskInput, TaskStateMachine, shift_time,
@@ -678,13 +678,13 @@ impl AllocationStateMachine {
         !ready.is_empty()
     }
 
-    fn evaluate_health(&self, now: Time) -> Option<(HealthRules, Health)> {
+    fn evaluate_health(&self, now: Time) -> Option<(HealthInputs, Health)> {
         // A host shutdown does not make an allocation unhealthy.
         let is_host_shutdown = self.suspended || self.stop_cause == StopCause::HostShutdown;
         if is_host_shutdown || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
             return None;
         }
-        let mut rules = HealthRules::from_update(self.group_rules.health.as_ref()?, self.start_time)?;
+        let mut rules = HealthInputs::from_update(self.group_rules.health.as_ref()?, self.start_time)?;
         if self.waits_for_checks() {
             rules.checks_passing_since = self.checks.passing_since();
         }

@@ -83,8 +83,8 @@ fn client_config(tls: &Tls, protocol: &[u8]) -> Result<ClientConfig, rustls::Err
     Ok(config)
 }
 
-/// Implements `tls_skip_verify`. Signatures are not verified either: with an unverified key they prove nothing, and verifying them
-/// would reject the X.509 version 1 certificates that many services generate for themselves.
+/// Implements `tls_skip_verify`. Signatures are not verified either: with an unverified key they prove nothing, and
+/// verifying them would reject the X.509 version 1 certificates that many services generate for themselves.
 #[derive(Debug)]
 struct SkipVerification(Arc<CryptoProvider>);
 

@@ -14,7 +14,8 @@ pub struct ConsecutiveResults {
 }
 
 impl ConsecutiveResults {
-    /// The state after a result, or `None` if no threshold is reached and the state stays. A warning counts as a success.
+    /// The state after a result, or `None` if no threshold is reached and the state stays. A warning counts as a
+    /// success.
     pub fn observe(&mut self, result: CheckState, thresholds: Thresholds) -> Option<CheckState> {
         if result != CheckState::Critical {
             (self.successes, self.failures) = (self.successes.saturating_add(1), 0);

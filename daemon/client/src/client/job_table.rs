@@ -9,7 +9,8 @@ use std::sync::Arc;
 use nomadd_model::{Allocation, Bytes, Job, SharedStr};
 use nomadd_rpc::AssignedAllocation;
 
-/// Attaches the jobs of a message to its allocations. An allocation whose job is not in the message keeps the one it has.
+/// Attaches the jobs of a message to its allocations. An allocation whose job is not in the message keeps the one it
+/// has.
 pub(super) fn attach_jobs(encoded: &[Bytes], changed: &mut [AssignedAllocation]) {
     let mut table = JobTable::default();
     for job in encoded {

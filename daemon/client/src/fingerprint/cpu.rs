@@ -101,7 +101,7 @@ fn cgroup_cores(cgroups: &Path, parent: &str) -> Option<BTreeSet<u16>> {
     lists.filter_map(|list| parse_core_list(&list)).find(|cores| !cores.is_empty())
 }
 
-/// The frequency of a core in MHz: from cpufreq, else from its clock rate, the model name or the firmware.
+/// The frequency of a core in MHz: from cpufreq, else from `bogomips`, the model name or the firmware.
 fn detect_mhz(cpuinfo: &str) -> Option<u64> {
     let cpufreq = ["base_frequency", "cpuinfo_max_freq"].into_iter().find_map(|file| {
         let kilohertz: u64 = read_trimmed(&format!("/sys/devices/system/cpu/cpu0/cpufreq/{file}")).parse().ok()?;

@@ -60,9 +60,9 @@ pub trait AllocHook: Send + Sync {
 
     /// Runs when the allocation starts stopping, before the group's `shutdown_delay`. It must not wait.
     async fn pre_kill(&mut self, _alloc: &AllocHandle) {}
-    /// Runs in reverse order after all tasks have exited, also if `prerun` failed, was cancelled or was not reached, and again
-    /// after each restart of the agent. It may retry for as long as it needs; the allocation's files stay until it returns. It is
-    /// cancelled a few seconds after the host or a `-dev` agent begins to shut down.
+    /// Runs in reverse order after all tasks have exited, also if `prerun` failed, was cancelled or was not reached,
+    /// and again after each restart of the agent. It may retry for as long as it needs; the allocation's files stay
+    /// until it returns. It is cancelled a few seconds after the host or a `-dev` agent begins to shut down.
     async fn postrun(&mut self, _alloc: &AllocHandle, _reason: PostrunReason) {}
     /// Runs in reverse order, on a newly built hook, before the allocation's files and state are removed.
     async fn destroy(&mut self, _alloc: &AllocHandle) {}

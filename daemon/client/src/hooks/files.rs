@@ -1,7 +1,7 @@
 //! Reads and writes the files of hooks beneath the allocation's directory. Blocking.
 //!
-//! The task can replace anything there with a link, a FIFO or a device at any time. So the kernel resolves each path (openat2),
-//! and a file is opened only through a descriptor that is known to be a regular file.
+//! The task can replace anything there with a link, a FIFO or a device at any time. So the kernel resolves each path
+//! (openat2), and a file is opened only through a descriptor that is known to be a regular file.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};

@@ -171,7 +171,8 @@ impl AllocHandle {
     pub async fn load_state<T: DeserializeOwned + Send + 'static>(&self) -> Result<Option<T>, StoreError> {
         self.load(None).await
     }
-    /// Saves this hook's state, which must hold no secrets. It survives a crash of the agent, but not always a power loss.
+    /// Saves this hook's state, which must hold no secrets. It survives a crash of the agent, but not always a power
+    /// loss.
     pub async fn save_state<T: Serialize + Send + 'static>(&self, state: T) -> Result<(), StoreError> {
         self.save(None, state).await
     }
@@ -338,7 +339,8 @@ impl TaskHandle {
         result.await.unwrap_or(Err(RequestError::NotRunning))
     }
 
-    /// Applies the `change_mode` of a token that was replaced. A task without a process gets the new one at its next start.
+    /// Applies the `change_mode` of a token that was replaced. A task without a process gets the new one at its next
+    /// start.
     pub async fn apply_change_mode(&self, mode: &str, signal: &str, reason: String) {
         match mode {
             "restart" if self.is_running() => self.restart(reason, RestartKind::Planned).await,
@@ -351,7 +353,8 @@ impl TaskHandle {
         }
     }
 
-    /// Runs a command inside the task, with its environment and user. The command is killed at the timeout or on cancellation.
+    /// Runs a command inside the task, with its environment and user. The command is killed at the timeout or on
+    /// cancellation.
     pub async fn exec(&self, argv: Vec<String>, timeout: Duration) -> Result<ScriptOutput, ScriptError> {
         let process = self.process().ok_or(ScriptError::NotRunning)?;
         let request = task_env::exec_request(&self.alloc.context, &self.alloc.shared_state, &self.name, argv);
@@ -364,7 +367,8 @@ impl TaskHandle {
     pub async fn load_state<T: DeserializeOwned + Send + 'static>(&self) -> Result<Option<T>, StoreError> {
         self.alloc.load(Some(self.name.clone())).await
     }
-    /// Saves this hook's state, which must hold no secrets. It survives a crash of the agent, but not always a power loss.
+    /// Saves this hook's state, which must hold no secrets. It survives a crash of the agent, but not always a power
+    /// loss.
     pub async fn save_state<T: Serialize + Send + 'static>(&self, state: T) -> Result<(), StoreError> {
         self.alloc.save(Some(self.name.clone()), state).await
     }

@@ -178,8 +178,8 @@ impl ServiceRegistry {
         self.awaited_owners.is_empty().then(|| self.specs().map(instance).collect())
     }
 
-    /// The services of an owner whose checks keep the allocation from being healthy; `None` until that version of the job is
-    /// registered.
+    /// The services of an owner whose checks keep the allocation from being healthy; `None` until that version of the
+    /// job is registered.
     pub fn unhealthy_services(&self, owner: &ServiceOwner, job_version: u64) -> Option<Vec<String>> {
         let registered = self.owners.get(owner).filter(|registered| registered.job_version == job_version)?;
         let is_healthy = |spec: &CheckSpec| match (self.state(&spec.id), spec.on_update) {

@@ -20,7 +20,7 @@ const PLUGIN_ATTRIBUTE: &str = "plugins.host_volume.";
 
 impl Storage {
     /// Detects the host volume plugins again, as when the configuration is reloaded.
-    pub async fn fingerprint_host_plugins(&self) {
+    pub async fn fingerprint_host_volume_plugins(&self) {
         let plugins = self.host_volumes.fingerprint().await;
         self.node.change_and_reregister(|node| {
             node.attributes.retain(|key, _| !key.starts_with(PLUGIN_ATTRIBUTE));
@@ -40,7 +40,8 @@ impl Storage {
     pub(super) async fn start_host_volumes(self: &Arc<Self>) -> Result<(), StorageError> {
         let (storage, recorded) = (Arc::clone(self), self.host_volumes.stored_volumes().await?);
         self.runtime.tasks.spawn(TaskKind::Background, async move {
-            let (mut failed, ()) = tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_plugins());
+            let (mut failed, ()) =
+                tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_volume_plugins());
             storage.host_volumes_restored.send_replace(true);
             let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.random, 0.25);
             while !failed.is_empty() {

@@ -21,7 +21,8 @@ impl Storage {
         self.generation_counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Creates an empty socket directory. A container may write to it as any user; its parent keeps the host's users out.
+    /// Creates an empty socket directory. A container may write to it as any user; its parent keeps the host's users
+    /// out.
     pub(crate) async fn create_socket_dir(&self, instance: &str) -> Result<(), StorageError> {
         // A socket of an earlier run would keep the plugin from listening.
         self.run_io("create", self.socket_dir(instance), |path| {

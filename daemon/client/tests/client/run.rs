@@ -498,14 +498,14 @@ async fn allocation_that_cannot_start_is_reported_unhealthy() {
 async fn an_allocation_with_volumes_waits_for_its_predecessor_on_another_node() {
     let (server, dir) = (FakeServer::new(), TempDir::new());
     let agent = TestAgent::start(&server, &dir).await;
-    server.set_peer_allocations_running(true);
+    server.set_remote_predecessors_running(true);
     let id = server.assign(allocation_with(JobType::Batch, vec![script_task("t", "true")], |group, allocation| {
         group.volumes.insert("data".into(), VolumeRequest::default());
         allocation.previous_allocation = nomadd_model::AllocationId([7; 16]);
     }));
-    wait_until("the allocation to wait", || server.is_awaiting_peer_allocation()).await;
+    wait_until("the allocation to wait", || server.is_awaiting_remote_predecessor()).await;
     assert!(server.updates(id).is_empty());
-    server.set_peer_allocations_running(false);
+    server.set_remote_predecessors_running(false);
     server.wait_for_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }

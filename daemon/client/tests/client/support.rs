@@ -135,7 +135,7 @@ impl FakeServer {
         self.snapshot_responses.send_replace(responses);
     }
     /// Sets whether the allocations of other nodes are still running.
-    pub fn set_peer_allocations_running(&self, running: bool) {
+    pub fn set_remote_predecessors_running(&self, running: bool) {
         self.peers_running.send_replace(running);
     }
     /// Reports an allocation of another node as lost before it could replace `predecessor`.
@@ -143,7 +143,7 @@ impl FakeServer {
         *self.lost_peer_allocation.lock().unwrap() = Some([lost, predecessor]);
     }
     /// Whether the client is waiting for an allocation of another node.
-    pub fn is_awaiting_peer_allocation(&self) -> bool {
+    pub fn is_awaiting_remote_predecessor(&self) -> bool {
         self.peers_running.receiver_count() > 0
     }
     /// Sets the time at which the cluster was created.

@@ -1,4 +1,5 @@
-//! Requests to the `/v1` API of a Consul or a Vault, bounded in time and size. No error contains a header or a body that was sent.
+//! Requests to the `/v1` API of a Consul or a Vault, bounded in time and size. No error contains a header or a body
+//! that was sent.
 
 use std::error::Error as _;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Feeds the agent's watch cache from an external Consul, with blocking queries. A `SubscriptionKey` names what to watch, such
-//! as a service or a KV entry; those that Consul does not hold go to the fallback source.
+//! Feeds the agent's watch cache from an external Consul, with blocking queries. A `SubscriptionKey` names what to
+//! watch, such as a service or a KV entry; those that Consul does not hold go to the fallback source.
 //!
 //! A name of the form `NAME@DC` queries another datacenter.
 

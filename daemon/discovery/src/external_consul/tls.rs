@@ -70,8 +70,8 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupE
     CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<_, _>>().map_err(file_error(path))
 }
 
-/// Reads a PEM file in any encoding that an editor saves. Other bytes are kept: comments around the PEM blocks may be in
-/// Latin-1, and a `ca_path` may hold binary files, in which the parser finds no certificate.
+/// Reads a PEM file in any encoding that an editor saves. Other bytes are kept: comments around the PEM blocks may be
+/// in Latin-1, and a `ca_path` may hold binary files, in which the parser finds no certificate.
 fn read_pem(path: &Path) -> Result<String, SetupError> {
     let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| file_error(path)(error.kind))?;
     Ok(nomadd_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))

@@ -63,7 +63,8 @@ api_struct! {
 }
 
 impl Node {
-    /// The node's checks are listed with each instance, so it always counts as alive. External nodes have no ID of their own.
+    /// The node's checks are listed with each instance, so it always counts as alive. External nodes have no ID of
+    /// their own.
     pub fn into_catalog_node(self) -> CatalogNode {
         let Self { id, name, address, datacenter, meta } = self;
         let derived =

@@ -58,7 +58,8 @@ fn mounts_directory(store: &ImageStore, container_id: &str) -> PathBuf {
     store.root().join("mounts").join(container_id)
 }
 
-/// Separates the flags of mount(2) from the file system's own options, and resolves the server's name, which the kernel does not.
+/// Separates the flags of mount(2) from the file system's own options, and resolves the server's name, which the kernel
+/// does not.
 fn split_options(options: &str) -> io::Result<(MountFlags, String)> {
     let (mut flags, mut data) = (MountFlags::empty(), Vec::new());
     for option in options.split(',') {

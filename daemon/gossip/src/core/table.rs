@@ -26,7 +26,8 @@ pub struct MemberRecord {
     pub status_since: Time,
     pub tags_version: TagsVersion,
     pub tags: BTreeMap<SharedStr, SharedStr>,
-    /// A pending force-leave and its time (`Now::monotonic`). It takes effect if the member is found down soon afterwards.
+    /// A pending force-leave and its time (`Now::monotonic`). It takes effect if the member is found down soon
+    /// afterwards.
     pub force_leave: Option<(Prune, Duration)>,
 }
 

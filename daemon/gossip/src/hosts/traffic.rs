@@ -27,8 +27,8 @@ const TCP_EXCHANGE_OVERHEAD: usize = 12 * 52 + 2 * (20 + ENCRYPTION_OVERHEAD) + 
 const WARM_UP: Duration = Duration::from_secs(120);
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(600);
 
-/// The bytes per second, sent and received, of an idle client among `members` hosts with encryption on. `None` if the member did
-/// not keep all others as alive, in which case it was not idle.
+/// The bytes per second, sent and received, of an idle client among `members` hosts with encryption on. `None` if the
+/// member did not keep all others as alive, in which case it was not idle.
 pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
     let now = |monotonic| Now { monotonic, wall: Time(1_700_000_000_000_000_000) };
     let local = entry(0);

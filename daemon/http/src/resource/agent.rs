@@ -185,7 +185,8 @@ struct SchedulerWorkersRequest {
     enabled_schedulers: Option<Vec<String>>,
 }
 
-/// `/v1/agent/schedulers/config`: reads or sets this server's scheduler workers. A change lasts until the agent restarts.
+/// `/v1/agent/schedulers/config`: reads or sets this server's scheduler workers. A change lasts until the agent
+/// restarts.
 pub async fn scheduler_workers(app: &App, mut req: ApiRequest) -> ApiResult {
     let server = app.server()?;
     let config = if req.is_put_or_post() {

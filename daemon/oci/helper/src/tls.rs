@@ -31,7 +31,8 @@ impl TlsSettings {
         Self { insecure, ..Self::default() }
     }
 
-    /// Adds a directory in Docker's layout, if it exists: CAs as `*.crt`, a client certificate as `NAME.cert` with `NAME.key`.
+    /// Adds a directory in Docker's layout, if it exists: CAs as `*.crt`, a client certificate as `NAME.cert` with
+    /// `NAME.key`.
     pub fn add_directory(&mut self, directory: &Path) -> Result<(), Failure> {
         let mut paths: Vec<PathBuf> =
             std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
@@ -93,7 +94,8 @@ fn read_pem<T>(path: &Path, item_kind: &str, parse: impl Fn(&[u8]) -> Result<T, 
 
 /// Verifies as webpki does, and also accepts a trusted certificate that a server presents as its own.
 ///
-/// `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL accept it from a server, and webpki does not.
+/// `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL accept it from a server, and webpki does
+/// not.
 #[derive(Debug)]
 struct Verifier {
     insecure: bool,

@@ -57,8 +57,8 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
     }
 }
 
-/// Empties a directory, moving subtrees deeper than `remaining_depth` to `top` for the next round. Moving is the exception
-/// because it fails across subvolumes, from an overlay's lower layer, and possibly on a full disk.
+/// Empties a directory, moving subtrees deeper than `remaining_depth` to `top` for the next round. Moving is the
+/// exception because it fails across subvolumes, from an overlay's lower layer, and possibly on a full disk.
 fn clear_dir(dir: &OwnedFd, top: &OwnedFd, remaining_depth: u32, moved_count: &mut u64) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;

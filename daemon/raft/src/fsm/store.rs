@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
-use super::{AppliedState, Fsm, Subscribers, Work};
+use super::{AppliedState, EventSubscribers, Fsm, Work};
 use crate::shared::run_blocking;
 use crate::snapshots::SnapshotFile;
 use crate::types::{LogId, RaftTypes, SnapshotMeta, StoredMembership};
@@ -62,7 +62,7 @@ impl RaftStateMachine<RaftTypes> for Fsm {
         while let Some(entry) = entries.next().await {
             batch.push(entry?);
         }
-        self.submit(|done| Work::Apply { entries: batch, subscribers: Subscribers::Present, done }).await
+        self.submit(|done| Work::Apply { entries: batch, subscribers: EventSubscribers::Present, done }).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {

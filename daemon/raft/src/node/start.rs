@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::{RaftNode, RunningNode};
 use crate::config::Bootstrap;
 use crate::error::OpenError;
-use crate::fsm::{AppliedState, Subscribers};
+use crate::fsm::{AppliedState, EventSubscribers};
 use crate::handle::{Leadership, RecoveryInfo};
 use crate::log::{Log, LogSummary};
 use crate::membership::is_sole_voter;
@@ -117,7 +117,7 @@ impl RaftNode {
         }
         // Replay here, because openraft would use small batches.
         let committed_end = log.committed_count();
-        let subscribers = if is_first_start { Subscribers::Absent } else { Subscribers::Present };
+        let subscribers = if is_first_start { EventSubscribers::Absent } else { EventSubscribers::Present };
         while published_state.applied_count() < committed_end {
             let start = published_state.applied_count();
             let entries = log

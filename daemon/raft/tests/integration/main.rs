@@ -1,5 +1,5 @@
-//! Tests of the public API on a real disk: acknowledged writes survive every failure. Each test write (`upsert_namespace`)
-//! creates a namespace.
+//! Tests of the public API on a real disk: acknowledged writes survive every failure. Each test write
+//! (`upsert_namespace`) creates a namespace.
 //!
 //! A command set is a numbered group of Raft commands, enabled ("raised") once all servers support it. `Rehearsal` is a
 //! test-only command that stands for one from the next release's set.

@@ -2,7 +2,7 @@
 //! because it was removed or its data was lost or copied.
 //!
 //! Tests that address one server as the leader run in virtual time, where delays cannot cost it the leadership.
-//! `cluster.write(name)` creates a namespace through the leader.
+//! `cluster.create_namespace(name)` creates a namespace through the leader.
 
 use nomadd_raft::{Bootstrap, MembershipError, OpenError, PeerHealth, Raft, Server};
 

@@ -1,7 +1,7 @@
 //! Clusters: writes acknowledged by a quorum survive kills, partitions and lagging servers.
 //!
 //! Tests that address one server as the leader run in virtual time, where delays cannot cost it the leadership.
-//! `cluster.write(name)` creates a namespace through the leader.
+//! `cluster.create_namespace(name)` creates a namespace through the leader.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

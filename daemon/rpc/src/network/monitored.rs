@@ -1,7 +1,7 @@
 //! A stream wrapper that records a connection's first bytes and close reason, and detects an unresponsive peer.
 //!
-//! Both sides send an HTTP/2 ping every second. A connection that receives nothing for `Limits::read_timeout` is dead, even
-//! if the kernel still considers it open. Both dialer and listener use this wrapper.
+//! Both sides send an HTTP/2 ping every second. A connection that receives nothing for `Limits::read_timeout` is dead,
+//! even if the kernel still considers it open. Both dialer and listener use this wrapper.
 
 use std::io;
 use std::pin::Pin;

@@ -21,7 +21,8 @@ pub struct Version {
     /// How many segments were written; `1.2` stands for 1.2.0.
     explicit_segments: usize,
     prerelease: String,
-    /// Whether `prerelease` is a distribution's package release (`18-amd64`), which does not sort before the version itself.
+    /// Whether `prerelease` is a distribution's package release (`18-amd64`), which does not sort before the version
+    /// itself.
     has_distro_suffix: bool,
 }
 
@@ -56,8 +57,8 @@ impl Version {
 
     /// Parses a node's value, which may carry a distribution's suffix: `6.1.0-18-amd64`, `6.8.9-300.fc40.x86_64`.
     ///
-    /// A suffix counts as a distribution's if it is not valid SemVer, or if it starts with a digit and contains a letter.
-    /// For a kernel (`is_kernel`), every suffix but `rc` does.
+    /// A suffix counts as a distribution's if it is not valid SemVer, or if it starts with a digit and contains a
+    /// letter. For a kernel (`is_kernel`), every suffix but `rc` does.
     pub fn parse_node_value(text: &str, is_kernel: bool) -> Option<Self> {
         let Some(version) = Self::parse(text) else { return Self::parse_with_distro_suffix(text) };
         let suffix = version.prerelease.as_str();
@@ -81,7 +82,8 @@ impl Version {
         })
     }
 
-    /// Whether this is a pre-release, which the `version` operator matches only against pre-releases of the same version.
+    /// Whether this is a pre-release, which the `version` operator matches only against pre-releases of the same
+    /// version.
     pub fn is_prerelease(&self) -> bool {
         !self.prerelease.is_empty() && !self.has_distro_suffix
     }

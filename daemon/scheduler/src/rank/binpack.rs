@@ -37,8 +37,8 @@ impl ResourceAmount {
             disk: self.disk.saturating_sub(other.disk),
         }
     }
-    /// The first dimension in which `self` plus `extra` exceeds `capacity`. Dimensions that `extra` does not request are
-    /// ignored.
+    /// The first dimension in which `self` plus `extra` exceeds `capacity`. Dimensions that `extra` does not request
+    /// are ignored.
     #[inline]
     pub const fn exceeded_dimension(self, extra: Self, capacity: Self) -> Option<&'static str> {
         if extra.cpu > 0 && self.cpu.saturating_add(extra.cpu) > capacity.cpu {

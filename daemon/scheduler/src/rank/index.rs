@@ -89,7 +89,8 @@ pub struct CandidateIndex {
 }
 
 impl CandidateIndex {
-    /// Creates an empty index. `generations` must be zeroed and as long as the fleet; `spare_buffers` holds buffers to reuse.
+    /// Creates an empty index. `generations` must be zeroed and as long as the fleet; `spare_buffers` holds buffers to
+    /// reuse.
     pub fn new(generations: Vec<u32>, spare_buffers: Vec<Vec<ScoredNode>>, seed: u64, spreads: Spreads) -> Self {
         Self {
             buckets: Vec::new(),

@@ -67,7 +67,7 @@ pub fn is_healthy(allocation: &Allocation) -> bool {
 }
 
 /// Whether an allocation is running and healthy, or may still be because its status is unknown.
-pub fn is_serving(allocation: &Allocation) -> bool {
+pub fn is_healthy_or_unknown(allocation: &Allocation) -> bool {
     match allocation.client_status {
         ClientStatus::Running => is_healthy(allocation),
         status => status == ClientStatus::Unknown,
@@ -81,7 +81,7 @@ pub fn is_unknown_with_replacement(allocation: &Allocation) -> bool {
 
 /// Whether an allocation was serving, is now unreachable but may return, and has no replacement.
 pub fn is_unreachable(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
-    if !is_serving(allocation) || is_unknown_with_replacement(allocation) {
+    if !is_healthy_or_unknown(allocation) || is_unknown_with_replacement(allocation) {
         return false;
     }
     // Its node may have disconnected just now, before any plan marked the allocation unknown.
@@ -92,7 +92,7 @@ pub fn is_unreachable(cx: &ReconcileContext<'_>, allocation: &Allocation) -> boo
 /// Whether an update must wait for an allocation that was serving, because its host is shutting down, it is
 /// unreachable, or it is restarting after either. Without `lost_after` it could be unreachable forever, so the update
 /// does not wait.
-pub fn blocks_update(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
+pub fn counts_against_max_parallel(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
     let node = (cx.node_by_id)(allocation.node_id);
     let host_shutting_down = node.is_some_and(|node| node.status == NodeStatus::Initializing);
     // An allocation of an older version is itself updated, before any that is serving.

@@ -124,7 +124,7 @@ pub fn remaining_parallel_updates<'a>(
 }
 
 /// Whether an allocation was never healthy and its deployment has failed. Such an allocation is not rescheduled.
-pub fn failed_with_deployment(current: Option<&Deployment>, allocation: &Allocation) -> bool {
+pub fn never_healthy_in_failed_deployment(current: Option<&Deployment>, allocation: &Allocation) -> bool {
     let has_failed = |deployment: &Deployment| {
         deployment.status == DeploymentStatus::Failed && deployment.id == allocation.deployment_id
     };

@@ -2,8 +2,8 @@
 //!
 //! The steps run in Nomad's order, because the counts that `job plan` prints depend on it. The update budget is the
 //! number of allocations that `max_parallel` still allows to be replaced now. The baseline is the earlier job version
-//! that keeps the group at its count while canaries await promotion. `is_unknown_with_replacement` holds only for a disconnected
-//! (`unknown`) allocation that has a replacement; the two count as one.
+//! that keeps the group at its count while canaries await promotion. `is_unknown_with_replacement` holds only for a
+//! disconnected (`unknown`) allocation that has a replacement; the two count as one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeSt
 
 use crate::reconcile::canary::{self, AllocationsByRole, BaselineVersion, is_canary};
 use crate::reconcile::classify::{
-    AllocationsByClass, awaits_successor, blocks_update, has_completed, has_successor, is_healthy, is_serving,
-    is_terminal, is_unknown_with_replacement, is_unreachable,
+    AllocationsByClass, awaits_successor, counts_against_max_parallel, has_completed, has_successor, is_healthy,
+    is_healthy_or_unknown, is_terminal, is_unknown_with_replacement, is_unreachable,
 };
 use crate::reconcile::deployment::{self, update_strategy};
 use crate::reconcile::names::{NameIndexes, allocation_name_index};
@@ -23,8 +23,8 @@ use crate::reconcile::{
     UpdateKind, reason, reconnect,
 };
 
-/// Reconciles the allocations of one group. `group` is `None` if the job no longer has it or is stopped. `decide_update`
-/// chooses how an allocation is updated, and `new_id` generates evaluation IDs.
+/// Reconciles the allocations of one group. `group` is `None` if the job no longer has it or is stopped.
+/// `decide_update` chooses how an allocation is updated, and `new_id` generates evaluation IDs.
 pub fn reconcile(
     cx: &ReconcileContext<'_>,
     group: Option<&TaskGroup>,
@@ -147,7 +147,7 @@ impl Reconciler<'_, '_> {
         // Replace broken allocations first, so that recovery from a bad version does not start with the only working
         // one. Replace unreachable ones last, because they may still be running alongside their replacements.
         update_order.sort_by_cached_key(|allocation| {
-            (is_serving(allocation), is_unreachable(self.cx, allocation), allocation_name_index(allocation))
+            (is_healthy_or_unknown(allocation), is_unreachable(self.cx, allocation), allocation_name_index(allocation))
         });
         let update_now = if can_progress { update_budget.min(update_order.len()) } else { 0 };
         self.result.desired_updates.ignore += (update_order.len() - update_now) as u64;
@@ -213,7 +213,8 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Stops canaries that will never be promoted. A failed one is stopped too, or garbage collection would wait for its replacement.
+    /// Stops canaries that will never be promoted. A failed one is stopped too, or garbage collection would wait for
+    /// its replacement.
     fn stop_abandoned(&mut self, abandoned: Vec<Arc<Allocation>>) {
         let (failed, others): (Vec<_>, Vec<_>) =
             abandoned.into_iter().partition(|canary| canary.client_status == ClientStatus::Failed);
@@ -608,7 +609,7 @@ impl Reconciler<'_, '_> {
         let Some(update) = update_strategy(self.group).filter(|_| !destructive.is_empty()) else {
             return self.desired_count();
         };
-        let starting = self.result.in_place.iter().filter(|allocation| !is_serving(allocation)).count();
+        let starting = self.result.in_place.iter().filter(|allocation| !is_healthy_or_unknown(allocation)).count();
         // A failed allocation that is no newer than those to replace is not part of the update, and its reschedule
         // delay may be long.
         let version = |allocation: &Arc<Allocation>| (allocation.job_create_index, allocation.job_version);
@@ -622,8 +623,9 @@ impl Reconciler<'_, '_> {
         let is_health_undecided = |allocation: &Allocation| {
             self.cx.deployment.is_some_and(|current| current.id == allocation.deployment_id) && !is_healthy(allocation)
         };
-        let is_unavailable =
-            |allocation: &&Arc<Allocation>| blocks_update(self.cx, allocation) && !is_health_undecided(allocation);
+        let is_unavailable = |allocation: &&Arc<Allocation>| {
+            counts_against_max_parallel(self.cx, allocation) && !is_health_undecided(allocation)
+        };
         let unavailable = migrate.len()
             + starting
             + untainted
@@ -631,7 +633,7 @@ impl Reconciler<'_, '_> {
                 .filter(|allocation| awaits_reschedule(allocation) || is_unavailable(allocation))
                 .count();
         // Replacing a broken allocation does not reduce availability.
-        let not_serving = destructive.values().filter(|allocation| !is_serving(allocation)).count();
+        let not_serving = destructive.values().filter(|allocation| !is_healthy_or_unknown(allocation)).count();
         let max_parallel = usize::try_from(update.max_parallel).unwrap_or(0);
         let update_budget = max_parallel.saturating_sub(unavailable).max(max_parallel.min(not_serving));
         let Some(deployment) = self.cx.deployment else { return update_budget };
@@ -714,7 +716,9 @@ impl Reconciler<'_, '_> {
         let current = self.cx.deployment;
         for pending in placements {
             let allowed = match &pending.previous {
-                Some(previous) => !pending.reschedule || !deployment::failed_with_deployment(current, previous),
+                Some(previous) => {
+                    !pending.reschedule || !deployment::never_healthy_in_failed_deployment(current, previous)
+                }
                 // It could not be placed earlier, or its predecessor was garbage collected.
                 None => deployment::allows_new_placements(current, &self.group.name),
             };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_model::{Allocation, ClientStatus, DesiredStatus, Job, NodeStatus, Time};
 
 use crate::reconcile::AllocationChange;
-use crate::reconcile::classify::{has_completed, is_healthy, is_serving, is_terminal, needs_reconnect};
+use crate::reconcile::classify::{has_completed, is_healthy, is_healthy_or_unknown, is_terminal, needs_reconnect};
 use crate::reconcile::{AllocationSet, GroupResult, ReconcileContext, deployment, reason};
 
 /// Keeps treating allocations as unknown while their node is still disconnected. A client's update can arrive before
@@ -115,7 +115,7 @@ fn is_next_to_update(cx: &ReconcileContext<'_>, original: &Allocation, untainted
     let max_parallel = group.and_then(deployment::update_strategy).map_or(0, |update| update.max_parallel);
     let others: Vec<_> = untainted.values().filter(|other| other.name != original.name).collect();
     // The update replaces broken allocations first.
-    let broken = others.iter().filter(|other| !cx.runs_current_version(other) && !is_serving(other)).count();
+    let broken = others.iter().filter(|other| !cx.runs_current_version(other) && !is_healthy_or_unknown(other)).count();
     deployment::remaining_parallel_updates(current, others.into_iter(), usize::try_from(max_parallel).unwrap_or(0))
         > broken
 }

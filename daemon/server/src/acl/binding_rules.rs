@@ -26,7 +26,8 @@ pub(super) struct Bindings {
     pub(super) roles: BTreeSet<ObjectId>,
 }
 
-/// Creates a binding rule, or updates the one with its ID. An update keeps the method, type and name that it leaves empty.
+/// Creates a binding rule, or updates the one with its ID. An update keeps the method, type and name that it leaves
+/// empty.
 pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> EndpointResult<(u64, AclBindingRule)> {
     require_authoritative_region(server)?;
     let (_guard, state) = lock_acl_writes(server).await?;
@@ -61,8 +62,8 @@ pub async fn delete_binding_rule(server: &Server, id: ObjectId) -> EndpointResul
     delete(server, AclDelete { binding_rules: vec![id], ..AclDelete::default() }).await
 }
 
-/// Applies every rule of a method whose selector matches. A selector that cannot be evaluated does not match, and a name that no
-/// role or policy has is skipped.
+/// Applies every rule of a method whose selector matches. A selector that cannot be evaluated does not match, and a
+/// name that no role or policy has is skipped.
 pub(super) fn apply_binding_rules(state: &State, method: &str, claims: &MappedClaims) -> Bindings {
     let data = serde_json::json!(claims);
     let matches = |selector: &str| {

@@ -6,8 +6,8 @@ use nomadd_state::{AclDelete, Command, State};
 /// The maximum number of objects deleted in one Raft log entry.
 const MAX_DELETES_PER_COMMAND: usize = 2048;
 
-/// The deletions of tokens that expired before `cutoff`, and of one-time tokens that expired before `now`. Global tokens are left
-/// to the authoritative region.
+/// The deletions of tokens that expired before `cutoff`, and of one-time tokens that expired before `now`. Global
+/// tokens are left to the authoritative region.
 pub(crate) fn expired_token_deletions(state: &State, cutoff: Time, now: Time, is_authoritative: bool) -> Vec<Command> {
     let tokens = state.acl_tokens().filter(|token| token.is_expired(cutoff) && (is_authoritative || !token.global));
     let tokens: Vec<_> = tokens.map(|token| token.accessor_id.clone()).collect();

@@ -54,7 +54,8 @@ impl Claims {
     }
 }
 
-/// The claims of a task's identity, or of the group's default one if the task is empty. `None` if there is no such identity.
+/// The claims of a task's identity, or of the group's default one if the task is empty. `None` if there is no such
+/// identity.
 pub(super) fn for_task(
     config: &Config,
     state: &State,

@@ -1,4 +1,5 @@
-//! Dispatches of parameterized jobs. The request is checked here; `apply` builds the child and checks the idempotency token.
+//! Dispatches of parameterized jobs. The request is checked here; `apply` builds the child and checks the idempotency
+//! token.
 //!
 //! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 

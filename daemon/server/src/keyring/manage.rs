@@ -88,7 +88,8 @@ pub fn export(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ExportedR
     Ok(exported)
 }
 
-/// Adds exported keys, all or none. A key that is new here becomes inactive: it decrypts, and the active key stays the same.
+/// Adds exported keys, all or none. A key that is new here becomes inactive: it decrypts, and the active key stays the
+/// same.
 pub async fn import(server: &Server, _caller: &Caller, exported: Vec<ExportedRootKey>) -> EndpointResult<u64> {
     if !(1..=MAX_IMPORTED_KEYS).contains(&exported.len()) {
         let count = exported.len();

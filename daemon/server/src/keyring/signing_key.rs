@@ -1,7 +1,7 @@
 //! The RSA keys that sign workload identities. Each belongs to a root key and is encrypted with it.
 //!
-//! Generating one is slow, so the leader does it in the background, and only in a cluster that uses identities. After a rotation
-//! the previous key signs until the new one is ready.
+//! Generating one is slow, so the leader does it in the background, and only in a cluster that uses identities. After a
+//! rotation the previous key signs until the new one is ready.
 //!
 //! A `CommandSet` is a version of the Raft commands, enabled once all servers support it (`leader::feature_gate`).
 

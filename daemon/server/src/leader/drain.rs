@@ -30,7 +30,8 @@ use crate::server::Server;
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay before retrying a failed commit.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after a drain's deadline CSI plugins stay, so that the volumes of the stopped allocations can be unpublished.
+/// How long after a drain's deadline CSI plugins stay, so that the volumes of the stopped allocations can be
+/// unpublished.
 const UNMOUNT_GRACE: Duration = Duration::from_secs(120);
 /// The maximum number of allocations marked in one Raft log entry.
 const MAX_MIGRATIONS_PER_ENTRY: usize = 2048;

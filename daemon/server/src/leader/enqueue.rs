@@ -31,8 +31,8 @@ pub(super) async fn watch(server: Server) {
     }
 }
 
-/// Enqueues all open evaluations. Those already in the queue stay as they are, in particular those in flight. A stale one
-/// is detected by the worker that gets it.
+/// Enqueues all open evaluations. Those already in the queue stay as they are, in particular those in flight. A stale
+/// one is detected by the worker that gets it.
 fn rescan(server: &Server) {
     let state = server.state();
     unblock_all(server, &state);

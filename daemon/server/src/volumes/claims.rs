@@ -213,8 +213,8 @@ fn csi_definition(
 ) -> VolumeResult<CSIVolume> {
     Ok(CSIVolume {
         id: id.to_owned(),
-        // A plugin returns the same storage for the same name, so equal IDs in two namespaces need different names. Names of
-        // namespaces have no dot.
+        // A plugin returns the same storage for the same name, so equal IDs in two namespaces need different names.
+        // Names of namespaces have no dot.
         name: format!("{namespace}.{id}"),
         namespace: namespace.to_owned(),
         plugin_id: create.plugin_id.clone(),

@@ -15,8 +15,8 @@ pub(super) fn is_required(plugin: &CSIPlugin) -> bool {
     plugin.controller_required || !plugin.controllers.is_empty()
 }
 
-/// Runs an operation on the healthy controller with the lowest node ID. Operations that change attachments or existing volumes
-/// run one at a time per plugin, because many storage providers fail when they overlap.
+/// Runs an operation on the healthy controller with the lowest node ID. Operations that change attachments or existing
+/// volumes run one at a time per plugin, because many storage providers fail when they overlap.
 pub(super) async fn call(server: &Server, plugin_id: &str, operation: VolumeOperation) -> VolumeResult<VolumeOutcome> {
     use VolumeOperation::{Attach, Create, Delete, Detach, Expand};
     let _lock = match operation {

@@ -120,7 +120,8 @@ pub async fn detach(
     .await
 }
 
-/// Plugins are computed from the nodes and jobs that run them, so one that exists is in use, and an unused one is already gone.
+/// Plugins are computed from the nodes and jobs that run them, so one that exists is in use, and an unused one is
+/// already gone.
 pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> EndpointResult<u64> {
     let index = server.read_barrier().await?;
     if server.state().csi_plugin(id).is_some() {
@@ -234,8 +235,8 @@ fn needs_expansion(old: &CSIVolume, new: &CSIVolume) -> bool {
     new.requested_capacity_min > if old.capacity > 0 { old.capacity } else { old.requested_capacity_min }
 }
 
-/// Expands a volume, also on the nodes that have it published. The caller stores the capacity only if all of that succeeds, so
-/// repeating the request repeats every step.
+/// Expands a volume, also on the nodes that have it published. The caller stores the capacity only if all of that
+/// succeeds, so repeating the request repeats every step.
 async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> VolumeResult<i64> {
     let expanded =
         controller::call(server, &volume.plugin_id, VolumeOperation::Expand { volume: volume.clone() }).await?;

@@ -1,7 +1,7 @@
 //! Workload identities, and the limits on what a node may request.
 //!
-//! A `SubscriptionKey` names data that a node can watch. A grant is the set of permissions that a token or an identity resolves
-//! to.
+//! A `SubscriptionKey` names data that a node can watch. A grant is the set of permissions that a token or an identity
+//! resolves to.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -371,8 +371,8 @@ impl Applier<'_> {
         if let (Some(deployment), true) = (&plan.deployment, job.is_some()) {
             self.put_deployment(deployment.clone());
         }
-        // `cancel_stops_for_rejected` has already removed the stops whose successors were rejected. The rest apply even on nodes
-        // where nothing new fits, because the successor may be on another node.
+        // `cancel_stops_for_rejected` has already removed the stops whose successors were rejected. The rest apply even
+        // on nodes where nothing new fits, because the successor may be on another node.
         for stop in stops.values() {
             self.stop_allocation(stop);
             changed = true;

@@ -18,7 +18,8 @@ use crate::table::jobs::JobRecord;
 /// The default number of versions to retain.
 const DEFAULT_TRACKED_VERSIONS: usize = 6;
 
-/// Makes a job the current version of its record, and trims the history. If `tracked_versions` is 0, the limit is unchanged.
+/// Makes a job the current version of its record, and trims the history. If `tracked_versions` is 0, the limit is
+/// unchanged.
 pub(crate) fn push_current_version(record: &mut JobRecord, job: Job, tracked_versions: u64) {
     let job = Arc::new(job);
     record.versions.insert(0, job.clone());

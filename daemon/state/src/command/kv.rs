@@ -14,7 +14,8 @@ api_struct! {
         pub check_index: Option<u64> = "CheckIndex",
     }
 
-    /// Removes a key, or every key with a prefix. As in Consul, removing a missing key succeeds whatever the check index is.
+    /// Removes a key, or every key with a prefix. As in Consul, removing a missing key succeeds whatever the check
+    /// index is.
     pub struct KvDelete {
         pub key: SharedStr = "Key",
         pub recurse: bool = "Recurse",

@@ -135,7 +135,8 @@ impl Command {
 }
 
 impl AllocationClientUpdate {
-    /// Removes what a server of the first set cannot apply. Returns whether it had services, which must be sent again later.
+    /// Removes what a server of the first set cannot apply. Returns whether it had services, which must be sent again
+    /// later.
     pub fn downgrade_to_first_set(&mut self) -> bool {
         for task in self.task_states.values_mut() {
             task.events.retain(|event| event.kind != TaskEventKind::Template);
@@ -150,8 +151,8 @@ impl AllocationClientUpdate {
     }
 }
 
-/// A server of the first set would drop a template's engine, a volume's `create` block and `depends_on` without noticing, and
-/// places no canaries.
+/// A server of the first set would drop a template's engine, a volume's `create` block and `depends_on` without
+/// noticing, and places no canaries.
 fn job_required_set(job: &Job) -> CommandSet {
     let needs_second_set = job.task_groups.iter().any(|group| {
         group.update.as_ref().is_some_and(|update| update.canary > 0)

@@ -28,8 +28,8 @@ impl Verdict {
     }
 }
 
-/// Counts of the instances of a group or a job. Batch work that is complete also counts as running and healthy, so a short task
-/// cannot be missed.
+/// Counts of the instances of a group or a job. Batch work that is complete also counts as running and healthy, so a
+/// short task cannot be missed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     desired: usize,

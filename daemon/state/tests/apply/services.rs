@@ -1,7 +1,7 @@
 //! The service registry: replacement per allocation, removal, indexes, and the values that nodes subscribe to.
 //!
-//! A command set is a numbered group of Raft commands, which is used only once all servers support it. `downgrade_to_first_set`
-//! strips an update of what the first set cannot apply.
+//! A command set is a numbered group of Raft commands, which is used only once all servers support it.
+//! `downgrade_to_first_set` strips an update of what the first set cannot apply.
 
 use crate::*;
 

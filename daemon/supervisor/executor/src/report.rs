@@ -1,6 +1,6 @@
 //! The reports of the executor (the per-task monitor process) on its task: started, failed to start, and exited. Each
-//! is a `KeyValueRecord`, a list of `key value` lines. The same records go to the agent's socket and to files in the executor's
-//! state directory, so a restarted agent can read those it missed.
+//! is a `KeyValueRecord`, a list of `key value` lines. The same records go to the agent's socket and to files in the
+//! executor's state directory, so a restarted agent can read those it missed.
 
 use std::path::PathBuf;
 

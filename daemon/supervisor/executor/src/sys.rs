@@ -371,7 +371,8 @@ pub fn open_terminal() -> io::Result<Terminal> {
     let (locked, mut number): (libc::c_int, libc::c_uint) = (0, 0);
     // The default size that programs expect.
     let size = libc::winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the first ioctl reads an int, the second writes an unsigned one, the third reads a size; all are live locals.
+    // SAFETY: the first ioctl reads an int, the second writes an unsigned one, the third reads a size; all are live
+    // locals.
     unsafe {
         check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &locked))?;
         check_errno(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTN, &mut number))?;

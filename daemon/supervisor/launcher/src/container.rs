@@ -3,8 +3,8 @@
 //!
 //! libcontainer is called from a chroot in a detached tmpfs, in which it finds its bundle and `/proc` but no cgroup
 //! hierarchy. It therefore neither moves the task out of the cgroups that the executor has put it in, nor kills
-//! anything when it fails (see `cgroup_guard.rs`), and its state never reaches a disk. The container's first process leaves
-//! the chroot.
+//! anything when it fails (see `cgroup_guard.rs`), and its state never reaches a disk. The container's first process
+//! leaves the chroot.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,6 @@
 //! Tasks in containers. The root is a directory with the host's `/usr` bound into it, as for the exec driver. Each
-//! task's parent is its executor, a monitor process outside the container. A `TestSupervisor` is one test's directory and
-//! supervisor.
+//! task's parent is its executor, a monitor process outside the container. A `TestSupervisor` is one test's directory
+//! and supervisor.
 
 mod confined;
 mod launcher;

@@ -14,7 +14,7 @@ use crate::value::Value;
 pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (selection, query) = match call.arguments.len() {
         1 => (None, call.str(0)?),
-        3 => (Some((call.count_argument(0)?, call.str(1)?)), call.str(2)?),
+        3 => (Some((call.argument_as_count(0)?, call.str(1)?)), call.str(2)?),
         _ => fail!("want a service, or a count, a key and a service"),
     };
     let (service, region) = split_at_first(query, '@');

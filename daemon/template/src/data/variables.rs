@@ -74,7 +74,7 @@ pub(super) fn list(call: &Call<'_>, when_empty: WhenEmpty) -> CallResult {
 }
 
 fn metadata_value(variable: &VariableMetadata) -> Value {
-    Value::stringer_record("NomadVarMeta", &variable.path, metadata_fields(variable))
+    Value::record_with_display_text("NomadVarMeta", &variable.path, metadata_fields(variable))
 }
 
 fn metadata_fields(variable: &VariableMetadata) -> Vec<(&'static str, Value)> {

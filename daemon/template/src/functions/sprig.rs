@@ -1,4 +1,5 @@
-//! The functions of the sprig library, which consul-template offers as `sprig_NAME`. They keep sprig's order of arguments.
+//! The functions of the sprig library, which consul-template offers as `sprig_NAME`. They keep sprig's order of
+//! arguments.
 
 mod certificates;
 mod collections;

@@ -25,7 +25,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     fixed_arity("toUpper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
     fixed_arity("toTitle", 1, title),
     fixed_arity("indent", 2, |c| {
-        let padding = " ".repeat(c.count_argument(0)?);
+        let padding = " ".repeat(c.argument_as_count(0)?);
         let lines = c.str(1)?.split_inclusive('\n');
         Ok(lines.flat_map(|line| [if line == "\n" { "" } else { &padding }, line]).collect::<String>().into())
     }),

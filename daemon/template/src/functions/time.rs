@@ -73,7 +73,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
 
 pub(crate) fn time_record(time: Timestamp) -> Value {
     let text = time.strftime("%Y-%m-%d %H:%M:%S%.f +0000 UTC").to_string();
-    Value::stringer_record(
+    Value::record_with_display_text(
         TIME_TYPE,
         &text,
         vec![("Unix", time.as_second().into()), ("Nanosecond", i64::from(time.subsec_nanosecond()).into())],

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 /// A protobuf `map<string, string>`.
 pub type StringMap = BTreeMap<String, String>;
 
-/// Declares messages as `TAG field: Type [encoding]`. `Debug` shows no field, because secrets and mount flags are among them.
+/// Declares messages as `TAG field: Type [encoding]`. `Debug` shows no field, because secrets and mount flags are among
+/// them.
 macro_rules! messages {
     ($($(#[$doc:meta])* $name:ident { $($tag:tt $field:ident: $type:ty [$($encoding:tt)*],)* })*) => {$(
         $(#[$doc])*

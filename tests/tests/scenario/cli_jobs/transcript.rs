@@ -166,8 +166,8 @@ impl<'a> RecordedSession<'a> {
         }
     }
 
-    /// Runs one command with `id` in place of the recorded ID. Unless `line_prefixes` is empty, only lines that start with one
-    /// of them are compared; `["-"]` compares only the exit code.
+    /// Runs one command with `id` in place of the recorded ID. Unless `line_prefixes` is empty, only lines that start
+    /// with one of them are compared; `["-"]` compares only the exit code.
     pub async fn replay_with(&self, number: u32, id: &str, line_prefixes: &[&str]) -> String {
         self.try_replay(&self.recording(number, id), line_prefixes)
             .await

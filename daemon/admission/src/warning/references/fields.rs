@@ -13,7 +13,8 @@ pub(super) enum FieldKind {
     Config,
     /// In the `config` of a task that runs `sh -c` or the like. The shell resolves ordinary variables itself.
     ShellScript,
-    /// In a script's arguments or in metadata, where an ordinary variable is probably meant for whatever reads the value.
+    /// In a script's arguments or in metadata, where an ordinary variable is probably meant for whatever reads the
+    /// value.
     PassThrough,
 }
 

@@ -70,8 +70,8 @@ impl Hooks {
 }
 
 impl AllocRunner {
-    /// Runs the `prerun` hooks, and breaks if the allocation is stopped meanwhile. After an error the tasks that have not started
-    /// fail, and those that are running go on.
+    /// Runs the `prerun` hooks, and breaks if the allocation is stopped meanwhile. After an error the tasks that have
+    /// not started fail, and those that are running go on.
     pub(super) async fn prerun(&mut self, prerun_reason: PrerunReason) -> ControlFlow<()> {
         let mut entries = std::mem::take(&mut self.hooks.entries);
         self.hooks.pre_kill_done = false;

@@ -363,7 +363,8 @@ impl AllocRunner {
     }
 }
 
-/// The task event of an allocation that waits for `blocker` to stop. Only poststop tasks have no time limit, so they are named.
+/// The task event of an allocation that waits for `blocker` to stop. Only poststop tasks have no time limit, so they
+/// are named.
 fn waiting_message(blocker: &SharedAllocState) -> String {
     let view = blocker.lock();
     let is_poststop =

@@ -33,7 +33,8 @@ impl AllocRunner {
         HookKey { allocation: self.shared_state.id, task: None, hook: "checks" }
     }
 
-    /// Loads the saved checks. Servers keep the services they have until those that are still running have registered again.
+    /// Loads the saved checks. Servers keep the services they have until those that are still running have registered
+    /// again.
     pub(super) async fn restore_services(&mut self) {
         let owners = spec::service_owners(&self.assignment);
         if owners.is_empty() {

@@ -187,7 +187,8 @@ pub async fn wait_exit(
     }
 }
 
-/// Adds to the message of a failed exit that the disk is full, if it is. A disk that does not respond is not waited for.
+/// Adds to the message of a failed exit that the disk is full, if it is. A disk that does not respond is not waited
+/// for.
 pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, exit: &mut TaskExit) {
     if exit.code == 0 {
         return;

@@ -64,7 +64,8 @@ impl TaskHook for TaskApiHook {
     }
 }
 
-/// Binds through the directory's descriptor, which avoids the limit on the length of a socket's path, and follows no link.
+/// Binds through the directory's descriptor, which avoids the limit on the length of a socket's path, and follows no
+/// link.
 fn bind(directory: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = openat(CWD, directory, flags | OFlags::DIRECTORY, Mode::empty())?;

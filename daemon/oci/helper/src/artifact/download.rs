@@ -1,5 +1,5 @@
-//! `nomadd-image artifact-download`: the confined child that downloads, verifies and unpacks. Its working directory is the
-//! staging directory, and it leaves the destination's content there as `result`.
+//! `nomadd-image artifact-download`: the confined child that downloads, verifies and unpacks. Its working directory is
+//! the staging directory, and it leaves the destination's content there as `result`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Clones a repository with the host's `git`. Credentials reach it by its environment or by a file in the staging directory,
-//! never by its arguments, and do not end up in the clone's configuration.
+//! Clones a repository with the host's `git`. Credentials reach it by its environment or by a file in the staging
+//! directory, never by its arguments, and do not end up in the clone's configuration.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -101,7 +101,8 @@ pub(super) fn meta_bytes(meta: &BTreeMap<String, String>) -> usize {
     meta.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
 
-/// Whether the job puts a meta value into a host name. That is written to `/etc/hosts`, where a second line would be another entry.
+/// Whether the job puts a meta value into a host name. That is written to `/etc/hosts`, where a second line would be
+/// another entry.
 fn is_in_host_name(job: &Job, key: &str) -> bool {
     let normalize = |text: &str| text.replace(['-', '.'], "_").to_ascii_uppercase();
     let reference = normalize(&format!("${{NOMAD_META_{key}}}"));

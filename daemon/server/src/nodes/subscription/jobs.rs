@@ -1,7 +1,7 @@
 //! Job versions in the form that is sent to nodes, with a bounded cache so that a job is encoded once for all nodes.
 //!
-//! A job with many groups is cut down to the groups of the allocations in the message. Otherwise the bytes sent would grow with the
-//! square of the number of groups.
+//! A job with many groups is cut down to the groups of the allocations in the message. Otherwise the bytes sent would
+//! grow with the square of the number of groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};

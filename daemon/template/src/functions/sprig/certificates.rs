@@ -35,7 +35,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         parse_issuer(&pair).map(|_| pair)
     }),
     fixed_arity("sprig_genCAWithKey", 3, |c| {
-        let mut params = certificate_params(c.str(0)?, Vec::new(), c.count_argument(1)?)?;
+        let mut params = certificate_params(c.str(0)?, Vec::new(), c.argument_as_count(1)?)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages.push(KeyUsagePurpose::KeyCertSign);
         self_signed(&params, c.str(2)?)
@@ -70,7 +70,7 @@ fn self_signed(params: &CertificateParams, key_pem: &str) -> CallResult {
 /// Builds a leaf certificate's parameters from the arguments `name ips dns_names days`.
 fn leaf_params(call: &Call<'_>) -> CallResult<CertificateParams> {
     let names = call.list(1)?.iter().chain(call.list(2)?).map(Value::to_string).collect();
-    certificate_params(call.str(0)?, names, call.count_argument(3)?)
+    certificate_params(call.str(0)?, names, call.argument_as_count(3)?)
 }
 
 fn certificate_params(common_name: &str, alternative_names: Vec<String>, days: usize) -> CallResult<CertificateParams> {

@@ -66,7 +66,7 @@ fn unique(call: &Call<'_>) -> CallResult {
 }
 
 fn chunk(call: &Call<'_>) -> CallResult {
-    match call.count_argument(0)? {
+    match call.argument_as_count(0)? {
         0 => fail!("the size of a chunk must be at least 1"),
         size => Ok(Value::list(call.list(1)?.chunks(size).map(Value::list))),
     }

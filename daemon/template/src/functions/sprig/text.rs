@@ -27,7 +27,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     fixed_arity("sprig_untitle", 1, |c| {
         Ok(concat(c.str(0)?.split_inclusive(char::is_whitespace).map(|word| map_first_char(word, str::to_lowercase))))
     }),
-    fixed_arity("sprig_repeat", 2, |c| match (c.count_argument(0)?, c.str(1)?) {
+    fixed_arity("sprig_repeat", 2, |c| match (c.argument_as_count(0)?, c.str(1)?) {
         (count, text) if count.saturating_mul(text.len()) > MAX_OUTPUT_BYTES => fail!("the result is too large"),
         (count, text) => Ok(text.repeat(count).into()),
     }),
@@ -51,8 +51,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     fixed_arity("sprig_camelcase", 1, |c| {
         Ok(concat(c.str(0)?.split(is_word_separator).map(|w| map_first_char(w, str::to_uppercase))))
     }),
-    fixed_arity("sprig_wrap", 2, |c| Ok(wrap(c.str(1)?, c.count_argument(0)?, "\n", LongWords::Keep))),
-    fixed_arity("sprig_wrapWith", 3, |c| Ok(wrap(c.str(2)?, c.count_argument(0)?, c.str(1)?, LongWords::Break))),
+    fixed_arity("sprig_wrap", 2, |c| Ok(wrap(c.str(1)?, c.argument_as_count(0)?, "\n", LongWords::Keep))),
+    fixed_arity("sprig_wrapWith", 3, |c| Ok(wrap(c.str(2)?, c.argument_as_count(0)?, c.str(1)?, LongWords::Break))),
     fixed_arity("sprig_contains", 2, |c| Ok(c.str(1)?.contains(c.str(0)?).into())),
     fixed_arity("sprig_hasPrefix", 2, |c| Ok(c.str(1)?.starts_with(c.str(0)?).into())),
     fixed_arity("sprig_hasSuffix", 2, |c| Ok(c.str(1)?.ends_with(c.str(0)?).into())),
@@ -186,7 +186,7 @@ fn format_each(call: &Call<'_>, format_string: &str) -> CallResult {
 }
 
 fn indent(call: &Call<'_>) -> CallResult<String> {
-    let padding = " ".repeat(call.count_argument(0)?);
+    let padding = " ".repeat(call.argument_as_count(0)?);
     Ok(format!("{padding}{}", call.str(1)?.replace('\n', &format!("\n{padding}"))))
 }
 

@@ -20,7 +20,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
             ("Metadata", version.build.as_str().into()),
             ("Original", c.value(0).clone()),
         ];
-        Ok(Value::stringer_record(VERSION_TYPE, &version.to_string(), fields))
+        Ok(Value::record_with_display_text(VERSION_TYPE, &version.to_string(), fields))
     }),
     fixed_arity("sprig_semverCompare", 2, |c| {
         let version = parse_version(c.str(1)?)?;
