@@ -268,7 +268,7 @@ mod tests {
             let mut welcome = vec![0; 4 + ENCRYPTION_OVERHEAD + RANDOM_LEN];
             upstream.read_exact(&mut welcome).await.unwrap();
             downstream.write_all(&welcome).await.unwrap();
-            let mut message = vec![0; 4 + ENCRYPTION_OVERHEAD + 1 + 5];
+            let mut message = vec![0; 4 + ENCRYPTION_OVERHEAD + 1 + b"payload".len()];
             downstream.read_exact(&mut message).await.unwrap();
             upstream.write_all(&message).await.unwrap();
             recorded.extend_from_slice(&message);
